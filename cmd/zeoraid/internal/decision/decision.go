@@ -24,8 +24,8 @@ const (
 	Suspended State = "suspended"
 )
 
-// Window is how long after it was stored a decision also gives up new commits, provided that the server
-// has been running since. The clients of a running server do not stop for the command.
+// Window is the time, after a decision was stored, during which the decision also gives up new commits, provided that the
+// server has been running since. The clients of a running server do not stop for the command.
 const Window = 5 * time.Minute
 
 // Decision names the history that each affected mirror is to serve.
@@ -50,18 +50,19 @@ type Decision struct {
 type Choice struct {
 	Mirror  string      `json:"mirror"`
 	Backend string      `json:"backend"` // the local backend that becomes authoritative
-	End     storage.TID `json:"end"`     // a transaction that it must hold
+	End     storage.TID `json:"end"`     // a transaction that the backend must hold
 	// Staged means that staged data replaces the backend. Cut removes the transactions after End.
 	Staged bool `json:"staged,omitempty"`
 	Cut    bool `json:"cut,omitempty"`
 	// Origin describes the staged data.
 	Origin opening.Origin `json:"origin,omitzero"`
-	// Seen is the latest transaction that was found anywhere. With Newest, the operator has asked for the
-	// newest history, and has not agreed to give up a later one that turns up.
+	// Seen is the latest transaction that was found anywhere. Newest means that the operator has asked for the newest
+	// history, and has not agreed to give up a later history that turns up.
 	Seen   storage.TID `json:"seen"`
 	Newest bool        `json:"newest,omitempty"`
-	// ReplacedEnd is the end of the history that was served, if Seen may belong to another. SavedLogPath is the file in
-	// which that history is to be saved, if it is on this host.
+	// ReplacedEnd is the last transaction of the history that was served. It is set only if Seen may belong to another
+	// history. SavedLogPath is the file on this host in which the served history will be saved. It is set only if
+	// reversing the restore may have to name that file.
 	ReplacedEnd  storage.TID `json:"replaces,omitempty"`
 	SavedLogPath string      `json:"kept,omitempty"`
 	// Adopt lists the <backup> sections whose owners have not objected (rule O7).
@@ -88,7 +89,7 @@ func (d *Decision) wantsNewest() bool {
 	return !slices.ContainsFunc(d.Choices, func(c Choice) bool { return !c.Newest })
 }
 
-// WayBackTID returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
+// WayBackTID returns the tid to which another restore must go to reverse d, or 0 if d discards nothing.
 func (d *Decision) WayBackTID() (at storage.TID) {
 	if slices.ContainsFunc(d.Choices, Choice.Discards) {
 		for _, c := range d.Choices {
@@ -104,5 +105,5 @@ type Barrier struct {
 	Host    string   `json:"host,omitempty"`
 	Mirrors []string `json:"mirrors,omitempty"`
 	Command string   `json:"command,omitempty"`
-	Newest  bool     `json:"newest,omitempty"` // as in all choices
+	Newest  bool     `json:"newest,omitempty"` // all choices have Newest set
 }

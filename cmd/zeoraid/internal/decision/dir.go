@@ -56,7 +56,7 @@ func (dir Dir) Barrier(context.Context) (b Barrier, err error) {
 	return b, err
 }
 
-// SetBarrier replaces that barrier.
+// SetBarrier replaces the barrier of a standalone server.
 func (dir Dir) SetBarrier(_ context.Context, b Barrier) error { return dir.write(barrierName, b) }
 
 // Halt returns what a standalone server has noted about the mirror of dir, or nil.
@@ -67,7 +67,7 @@ func (dir Dir) Halt() (h *points.Halt) {
 	return h
 }
 
-// SetHalt replaces that note, or voids it if h is nil.
+// SetHalt replaces what [Dir.Halt] returns. h may be nil.
 func (dir Dir) SetHalt(h *points.Halt) error {
 	if h == nil && dir.Halt() == nil {
 		return nil
@@ -84,7 +84,7 @@ func (dir Dir) MirrorID(name string) string {
 	return ids[name]
 }
 
-// SetMirrorIDs replaces those ids, which are keyed by name.
+// SetMirrorIDs replaces the ids that [Dir.MirrorID] returns. They are keyed by the mirror's name.
 func (dir Dir) SetMirrorIDs(ids map[string]string) error {
 	var stored map[string]string
 	if dir.read(idsName, &stored) == nil && maps.Equal(stored, ids) {

@@ -1,6 +1,7 @@
 package decision
 
-// A command that was printed for one host is easily pasted on another.
+// A state directory records the name of its host, because a command that was printed for one host is easily pasted on
+// another.
 
 import (
 	"os"
@@ -13,7 +14,7 @@ import (
 // HostFile returns the path of the file that names the host which last used d.
 func (d Dir) HostFile() string { return filepath.Join(string(d), "host") }
 
-// Host returns the name of that host, or "" if it is unknown.
+// Host returns the name of the host that last used d, or "" if it is unknown.
 func (d Dir) Host() string {
 	text, _ := statefile.ReadFile(d.HostFile())
 	name, _, complete := strings.Cut(string(text), "\n")

@@ -27,7 +27,7 @@ type Barriers interface {
 	SetBarrier(context.Context, Barrier) error
 }
 
-// Site is a server that has the exclusive use of its mirrors, and does not have those of the decision open.
+// Site is a server that has the exclusive use of its mirrors. The mirrors of the decision are closed.
 type Site interface {
 	Barriers
 	Save(*Decision) error
@@ -65,7 +65,8 @@ func Start(ctx context.Context, site Site, host string, d *Decision) error {
 	}
 	ownsBarrier := d != nil && barrier.ID == d.ID
 	isTakenOut := len(barrier.Mirrors) > 0 && !slices.ContainsFunc(barrier.Mirrors, site.Has)
-	// A host must suspend its decision instead, because an active one keeps the other hosts from leading.
+	// A standalone server keeps the decision until its mirrors are configured again. A host of a cluster must suspend the
+	// decision instead, because an active decision keeps the other hosts from leading.
 	awaitsMirrors := isTakenOut && ownsBarrier && host == ""
 	if d.Active() && !awaitsMirrors {
 		err := site.Check(ctx, d, ownsBarrier)

@@ -26,8 +26,9 @@ func (p *Plan) align(ctx context.Context) error {
 	return nil
 }
 
-// resolver returns a [consistent.Mirror.Resolve] that does not trust a declaration which the data contradicts. If
-// all the data would have to be downloaded for that, it does.
+// resolver returns a [consistent.Mirror.Resolve] that checks the declared database names against the data, and does not
+// trust a declaration which the data contradicts. It skips that check if no mirror has a current local log, because all
+// the data would have to be downloaded.
 func (p *Plan) resolver(ctx context.Context) func(from, name string) sites.Target {
 	report := sync.OnceValue(func() *dangling.Report {
 		plain, closePlain := openFiles(ctx, p.plainFiles())
@@ -90,13 +91,14 @@ func (p *Plan) alignSite(ctx context.Context, site *site) error {
 	return nil
 }
 
-// needsPoint reports whether the chosen histories may have ended at different moments, and a point can correct that.
+// needsPoint reports whether the chosen histories may have ended at different moments, and cutting them to a consistent
+// point can correct that.
 func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
 	some := func(is func(*Mirror) bool) bool { return slices.ContainsFunc(mirrors, is) }
 	switch {
 	case len(mirrors) < 2:
 		return false
-	case p.isWayBack(): // it is exact, even if a mirror without a saved history had lost its parts before the restore
+	case p.isWayBack(): // a way back cuts nothing, even if a mirror without a saved history had lost commits before the restore
 		if some(func(m *Mirror) bool { return m.firstChoice().Kind != Saved }) {
 			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
 		}
@@ -106,7 +108,8 @@ func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
 	case !some((*Mirror).isStale):
 		return false // in-sync backends and saved histories have ended together
 	}
-	// The points describe only the mirror's own history. Returning to one would give up what a diverged source was chosen for.
+	// Consistent points describe only the mirror's own history. Cutting a diverged source to such a point would discard
+	// the commits for which the source was chosen.
 	mayHaveDiverged := some(func(m *Mirror) bool { return m.isStale() && !m.isOwnHistory(ctx) })
 	cannotBeCut := some(func(m *Mirror) bool { return m.Chosen.Kind == Backend && m.Chosen.file() == nil })
 	if !mayHaveDiverged && !cannotBeCut {
@@ -141,11 +144,11 @@ func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
 	return h
 }
 
-// isStale reports whether the chosen source may have ended at another moment than those of other mirrors.
+// isStale reports whether the chosen source of m may have ended at another moment than the sources of other mirrors.
 func (m *Mirror) isStale() bool {
 	s := m.Chosen
 	if s.Kind == Backend && !m.inSync(s) {
-		return m.hasRecord() || s.member.Role != storage.RoleFull // without one, any full backend may have been in sync
+		return m.hasRecord() || s.member.Role != storage.RoleFull // without a record, any full backend may have been in sync
 	}
 	return s.Kind == Other
 }

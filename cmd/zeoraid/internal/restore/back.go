@@ -1,6 +1,8 @@
 package restore
 
-// The way back is a restore to the moment before another one, at which the saved histories end (rule O18).
+// The "way back" is the command that reverses a restore (rule O18). A restore saves the histories that it replaces. To
+// reverse it, the operator restores again, with -at set to the last tid of those histories. If that tid alone would select
+// other data, the command also names the saved log with -from.
 
 import (
 	"context"
@@ -12,9 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
-// WayBackCommand returns the command line that takes d back, or "" if there is none.
+// WayBackCommand returns the command line that reverses the restore d, or "" if d has replaced nothing.
 func WayBackCommand(cfg *config.Config, d *decision.Decision) string {
-	// The other mirrors have nothing to get back, and would only lose their later commits (rule O14).
+	// Skip the mirrors that have lost nothing: restoring them again would only discard their later commits (rule O14).
 	hasWayBack := func(c decision.Choice) bool { return c.Discards() || c.SavedLogPath != "" }
 	affected := &decision.Decision{Choices: filter(d.Choices, hasWayBack)}
 	if len(affected.Choices) == 0 {
@@ -32,7 +34,9 @@ func WayBackCommand(cfg *config.Config, d *decision.Decision) string {
 		}
 	}
 	for _, c := range affected.Choices {
-		// At that time, the restored history of this mirror has later transactions than the replaced one.
+		// Name the saved log in the two cases where -at alone may not select it. -at takes the latest state up to
+		// wayBackTID, which is the restored history if that ends later than the replaced one. And if only the files
+		// differ, both copies end at the same tid.
 		restoredEndsLater := c.ReplacedEnd < min(c.End, wayBackTID)
 		onlyFilesDiffer := !c.Discards()
 		if c.SavedLogPath != "" && (restoredEndsLater || onlyFilesDiffer) {
@@ -42,7 +46,8 @@ func WayBackCommand(cfg *config.Config, d *decision.Decision) string {
 	return Command(cfg, flags...)
 }
 
-// isWayBack reports whether the request takes a restore back.
+// isWayBack reports whether the request reverses an earlier restore: for some mirror, it selects a saved history that ends
+// exactly at the requested tid.
 func (p *Plan) isWayBack() bool {
 	return slices.ContainsFunc(p.restored(), func(m *Mirror) bool {
 		s := m.firstChoice()
@@ -50,7 +55,8 @@ func (p *Plan) isWayBack() bool {
 	})
 }
 
-// lastServed returns the backend with the history that clients have seen last, or nil.
+// lastServed returns the backend with the history that clients have seen last, or nil. That is the newest in-sync backend.
+// If no in-sync backend has data, it is the newest backend other than the chosen source. The target wins a tie.
 func (m *Mirror) lastServed() (best *Source) {
 	hasInSyncData := m.hasSource(func(s *Source) bool { return m.inSync(s) && s.hasData() })
 	for _, s := range m.Sources {
@@ -64,14 +70,14 @@ func (m *Mirror) lastServed() (best *Source) {
 	return best
 }
 
-// onlyReplacesFiles reports whether other files take the place of the served ones, and discard no transaction. Their blobs
-// can still differ, and no time distinguishes the two histories.
+// onlyReplacesFiles reports whether the restore installs another copy of the served history, and discards no transaction.
+// The blobs of the two copies can still differ, but -at cannot select the old copy.
 func (m *Mirror) onlyReplacesFiles(served *Source) bool {
 	isOtherCopy := m.Chosen.Kind == Other || m.Chosen.wasSetAside()
 	return isOtherCopy && m.Choice.Staged && !m.Choice.Discards() && m.target.Last == served.Last
 }
 
-// planWayBack sets Choice.ReplacedEnd and Choice.SavedLogPath where the latest tid that was found is not the way back.
+// planWayBack records in each Choice what WayBackCommand needs.
 func (p *Plan) planWayBack(ctx context.Context) error {
 	for _, m := range p.restored() {
 		m.recordReplacedHistory(ctx)
@@ -79,6 +85,9 @@ func (p *Plan) planWayBack(ctx context.Context) error {
 	return nil
 }
 
+// recordReplacedHistory sets Choice.ReplacedEnd and Choice.SavedLogPath where they are needed. Normally they are not,
+// because the way back leads to Choice.Seen, the latest tid in any backend or backup. But that tid may belong to another
+// history than the served one, or to two copies of it.
 func (m *Mirror) recordReplacedHistory(ctx context.Context) {
 	served := m.lastServed()
 	if served == nil {
@@ -101,7 +110,7 @@ func (m *Mirror) recordReplacedHistory(ctx context.Context) {
 			continue
 		}
 		archiveContinuesServed := examine.Has(ctx, s.currentTimeline(ctx), served.Last)
-		if archiveContinuesServed { // the backend was stale
+		if archiveContinuesServed { // the backend was stale, so the way back leads to the archive's end
 			m.Choice.ReplacedEnd = s.Last
 			m.Choice.SavedLogPath = ""
 		}

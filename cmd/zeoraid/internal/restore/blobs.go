@@ -1,7 +1,7 @@
 package restore
 
-// The log of a source can be intact while its blobs are not. A restore takes those from the other sources, and
-// gives up no commit for a state whose blobs no source has (rule O16).
+// The log of a source can be intact while blobs are missing or damaged. A restore takes such blobs from the other sources,
+// and gives up no commit for a state whose blobs no source has (rule O16).
 
 import (
 	"cmp"
@@ -40,8 +40,8 @@ func (e *missingBlobsError) Error() string {
 	return fmt.Sprintf("no source that this machine reads has %d of the blobs of that state, such as that of object %v", e.count, e.example.OID)
 }
 
-// checkBlobDirs refuses a file with blobs that was named without its blob directory. It reads only briefly,
-// because the copy refuses that too.
+// checkBlobDirs refuses a file with blobs that was named without its blob directory. It reads the file only briefly,
+// because the copy refuses such a file too.
 func (p *Plan) checkBlobDirs(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
@@ -82,8 +82,8 @@ func (p *Plan) checkBlobWriters(ctx context.Context) error {
 	return nil
 }
 
-// warnOfBackupGaps announces the blobs that a chosen archive lacks. It reads only briefly, and ignores errors,
-// because the copy reports both.
+// warnOfBackupGaps warns of the blobs that a chosen archive lacks. It reads only briefly, and ignores errors, because the
+// copy reports both missing blobs and errors.
 func (p *Plan) warnOfBackupGaps(ctx context.Context) error {
 	for _, m := range p.restored() {
 		a, ok := m.Chosen.log.(*location.Archived)
@@ -130,7 +130,7 @@ func (p *Plan) offerComplete(ctx context.Context, m *Mirror, failure error) stri
 	target := archive.Target{At: m.Choice.End, Run: s.place.Run, BaseBefore: s.place.BaseBefore}
 	return location.OfferComplete(ctx, s.archive, target, failure, func(last, until storage.TID) string {
 		at := last.String()
-		if len(affected) > 1 { // the others may have many commits after the last one of m
+		if len(affected) > 1 { // the other mirrors may have many commits after the last commit of m
 			at = pointintime.Format(until, time.Local)
 		}
 		return Command(p.Config, location.WithAt(flags, at)...)
@@ -142,8 +142,8 @@ func (p *Plan) repairCommand(m *Mirror) string {
 	return cmdline.Build("verify", "-repair", "-config", cmdline.Path(p.Config.Path), "-mirror", m.Name)
 }
 
-// checkServedBlobs sets Mirror.Repair for the mirrors whose logs need no restore. A server finds that blob files
-// were deleted only when it verifies them, and is optimal until then.
+// checkServedBlobs sets Mirror.Repair for each mirror whose log needs no restore, but which lacks blobs. A server notices
+// deleted blob files only when it verifies them, and reports the mirror as optimal until then.
 func (p *Plan) checkServedBlobs(ctx context.Context) error {
 	for _, m := range p.Mirrors {
 		isRequested := p.wantsNewest() && p.covers(m)
@@ -160,8 +160,8 @@ func (p *Plan) checkServedBlobs(ctx context.Context) error {
 	return nil
 }
 
-// lacksServedBlob reports whether a backend lacks a blob of the present state. One backend suffices, because
-// clients miss only what all lack.
+// lacksServedBlob reports whether a backend lacks a blob of the present state. It checks only one backend, because clients
+// miss only the blobs that all backends lack.
 func (m *Mirror) lacksServedBlob(ctx context.Context) (bool, error) {
 	s := find(m.Sources, func(s *Source) bool { return m.isCurrent(s) && s.log != nil && s.place.Target != "" })
 	if s == nil {
@@ -202,7 +202,8 @@ func isSuperseded(ctx context.Context, log storage.Storage, id compare.BlobID, e
 	return hasLaterRevision || errtype.Is[*storage.NotFoundError](err)
 }
 
-// completeBlobs fills the gaps in the blob directory of place, whose log is open, and reports or refuses those that remain.
+// completeBlobs fills the gaps in the blob directory of place from the other sources. log is the open log of place. If
+// gaps remain, it reports them or refuses the restore.
 func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place location.Location, gaps staging.Gaps, job transfer.Job, step func(string)) error {
 	dirIsUnused, _ := blobdir.IsNew(place.BlobDir) // its disk may not be mounted, so nothing may be written there
 	mayWrite := !dirIsUnused || m.Choice.Staged
@@ -219,7 +220,8 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 		isMissingFromLog := gaps[id] == staging.Missing && m.Chosen.place.Kind != location.Archive
 		return isMissingFromLog && !isSuperseded(ctx, log, id, m.Choice.End)
 	})
-	// Otherwise a refusal would only keep a site down that cannot get those blobs back anyway.
+	// Refuse only if the restore replaces data, or another source may have the blobs. In other cases, a refusal would keep
+	// a site down that cannot get the blobs back anyway.
 	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.ReplacedEnd != 0
 	mayBeElsewhere := dirIsUnused && len(m.equivalentSources) > 0
 	refusalHelps := replacesData || mayBeElsewhere
@@ -229,8 +231,8 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, place l
 	return m.reportGaps(remaining, gaps, job)
 }
 
-// reportGaps reports the blobs that no source on this machine has intact. It refuses the damage of a file if another host
-// has the same state.
+// reportGaps reports the blobs that no source on this machine has intact. It returns an error for a damaged blob if the
+// source is not an archive, and another host has the same state.
 func (m *Mirror) reportGaps(remaining []compare.BlobID, gaps staging.Gaps, job transfer.Job) error {
 	damaged := filter(remaining, func(id compare.BlobID) bool { return gaps[id] == staging.Damaged })
 	if len(damaged) > 0 && m.Chosen.archive == nil && slices.ContainsFunc(m.equivalentSources, (*Source).isOnRunningHost) {
@@ -277,7 +279,7 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 	if err != nil {
 		return err
 	}
-	// A copy that was reused has reported nothing.
+	// Look for the gaps again, because staged data that was reused has reported none.
 	if err = gaps.Find(staged.BlobDir, records(ctx, log, m.Choice.End, func() {})); err == nil {
 		err = m.completeBlobs(ctx, log, staged, gaps, job, step)
 	}
@@ -288,7 +290,8 @@ func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(str
 	return err
 }
 
-// stagingJob returns job for the chosen source. It adds to gaps the blobs that other sources may have.
+// stagingJob returns job with the chosen source as its source. When the job runs, it adds missing and damaged blobs to
+// gaps, so that other sources can supply them.
 func (m *Mirror) stagingJob(ctx context.Context, job transfer.Job, gaps staging.Gaps) transfer.Job {
 	job.Source = m.Chosen.place
 	job.At = location.Moment{TID: m.Choice.End, Named: true}

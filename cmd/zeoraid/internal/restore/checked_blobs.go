@@ -1,7 +1,7 @@
 package restore
 
-// A source in -from, such as a nightly cp, often has no checksums, and the restore would certify whatever has happened
-// to its blobs. Each is therefore compared with the local backends' files that pass their sums (rule O16).
+// A source in -from, such as a nightly cp, often has no checksums, and the restore would certify whatever has happened to
+// its blobs. Each blob is therefore compared with the local backends' files that pass their sums (rule O16).
 
 import (
 	"context"
@@ -92,8 +92,9 @@ func (c *blobChooser) choose(ctx context.Context, rec storage.Record) (*summedBl
 	return checked, nil
 }
 
-// refusingDecay returns the records of a backend that is restored in place, which end with a refusal at a decayed blob.
-// The command cannot replace that file, because a server may use it. A cut one passes: the server keeps the longer file.
+// refusingDecay yields the records of a backend that is restored in place, and a refusal at a decayed blob. The command
+// cannot replace that blob file, because a server may use it. A blob that is only cut short passes, because the server
+// keeps the longer file.
 func (c *blobChooser) refusingDecay(ctx context.Context, records iter.Seq2[storage.Record, error]) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		for rec, err := range records {
@@ -114,8 +115,9 @@ func mayBeBlob(rec storage.Record) bool {
 	return pickleref.IsBlob(rec.Data) || pickleref.MayBeEncodedBlob(rec.Data)
 }
 
-// findDecay returns a backend of whose file the blob of rec is a decayed form, or nil. It ignores what it cannot read,
-// because a restore must work with failing disks, and the copy reports a failure of the source.
+// findDecay returns a backend that has the intact file of the blob of rec, if the source's blob is a decayed form of that
+// file. Otherwise it returns nil. It ignores what it cannot read, because a restore must work with failing disks, and the
+// copy reports a failure of the source.
 func (c *blobChooser) findDecay(ctx context.Context, rec storage.Record) (checked *summedBlobs, shape blobshape.Shape) {
 	if c.sums.hasSums(ctx, rec) {
 		return nil, ""
@@ -206,7 +208,8 @@ func (b *summedBlobs) open(ctx context.Context, rec storage.Record) (io.ReadClos
 	return b.disk.Reader(ctx, examine.Timeout, blob), nil
 }
 
-// compare returns the shape of the blob of rec relative to the file of b, or "" unless that passes its sums.
+// compare returns the shape of the blob of rec relative to the file in b. It returns "" if the file in b does not pass its
+// sums, or if either cannot be read.
 func (b *summedBlobs) compare(ctx context.Context, rec storage.Record) blobshape.Shape {
 	if !b.hasSums(ctx, rec) {
 		return ""

@@ -58,7 +58,7 @@ func (p *Plan) choose(ctx context.Context) error {
 	return p.checkChosen()
 }
 
-// eachMirror stops at the first error, and adds the name of its mirror.
+// eachMirror calls step for each mirror. It stops at the first error, and adds the mirror's name to it.
 func (p *Plan) eachMirror(ctx context.Context, step func(context.Context, *Mirror) error) error {
 	for _, m := range p.Mirrors {
 		if err := step(ctx, m); err != nil {
@@ -68,7 +68,8 @@ func (p *Plan) eachMirror(ctx context.Context, step func(context.Context, *Mirro
 	return nil
 }
 
-// chooseFor follows the first reason to restore m. Without any, m stays as it is.
+// chooseFor chooses the source of m according to the first reason to restore m that applies. If none applies, m stays as
+// it is.
 func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
 	earlier := p.Earlier.Choice(m.Name)
 	served := p.servedBackend(m)
@@ -90,7 +91,7 @@ func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
 	return nil
 }
 
-// checkChosen refuses sources that have no data, or all end before a requested transaction.
+// checkChosen refuses the plan if no chosen source has data, or if all end before a transaction that -at names.
 func (p *Plan) checkChosen() error {
 	var hasData, hasTID, passesTID bool
 	for _, m := range p.restored() {
@@ -128,8 +129,9 @@ func (p *Plan) warnOfClock() {
 	}
 }
 
-// givesUpHosts reports whether the request accepts the loss of silent hosts, which may only be stopped or cut off.
-// One that chooses data does not, unless the newest history cannot be restored without that choice.
+// givesUpHosts reports whether the request accepts the loss of the hosts that do not answer, which may only be stopped or
+// cut off. A request for the newest history accepts it. A request that selects data does not, unless it only names
+// sources, and the newest history cannot be restored without naming one.
 func (p *Plan) givesUpHosts(ctx context.Context) bool {
 	namesOnlySources := len(p.From) > 0 && p.At.TID == 0
 	if !namesOnlySources {
@@ -150,7 +152,8 @@ func (p *Plan) isHealthy() bool {
 	return p.Running && !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return !m.hasQuorum() })
 }
 
-// mayStart reports whether a mirror can be expected to start without a decision. It must, or no mirror is served.
+// mayStart reports whether m can be expected to start without a decision. If one mirror cannot start, the server serves
+// none.
 func (p *Plan) mayStart(m *Mirror) bool {
 	switch {
 	case p.isServing():
@@ -165,7 +168,7 @@ func (p *Plan) mayStart(m *Mirror) bool {
 // servedBackend returns a backend from which clients are being served the requested history of m, or nil. The
 // backends of a busy mirror are not compared, because each has been examined at another moment.
 func (p *Plan) servedBackend(m *Mirror) *Source {
-	// The lack of a reported failure says nothing by itself.
+	// That no failure of m is reported shows that m works only if the server has reported the failure of some mirror.
 	serverReportsFailures := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed)
 	hasStandaloneQuorum := p.Config.Cluster == nil && m.hasQuorum()
 	isKnownToWork := serverReportsFailures || hasStandaloneQuorum
@@ -254,7 +257,7 @@ func (m *Mirror) fromArgument(s *Source) string {
 // byCost orders sources that have the same state, the best first.
 func (m *Mirror) byCost(a, b *Source) int { return cmp.Compare(m.cost(a), m.cost(b)) }
 
-// cost returns the position of the first reason to prefer s.
+// cost ranks s among sources with the same state; lower is better. It is the index of the first advantage that s has.
 func (m *Mirror) cost(s *Source) int {
 	canEndThere := s.file() != nil || s.End == s.Last
 	needsNoCopy := s.Kind == Backend && s.Host == "" && m.isUsable(s) && canEndThere
@@ -269,7 +272,7 @@ func (m *Mirror) cost(s *Source) int {
 func (q Request) excludes(m *Mirror, s *Source) bool {
 	lacksState := s.End == 0
 	wouldEraseData := s.Blank && m.newestTID() != 0 // rule O5
-	// A history that was set aside counts only for a time, at which clients saw it.
+	// A history that was set aside is a candidate only with -at, because clients may have seen it at that time.
 	isGivenUp := s.wasSetAside() && q.At.TID == 0
 	hasNoRuns := s.Kind != Backup && q.Options.Run != ""
 	return lacksState || wouldEraseData || isGivenUp || hasNoRuns
@@ -330,7 +333,7 @@ func (p *Plan) withLatestState(ctx context.Context, m *Mirror, candidates []*Sou
 	return latest
 }
 
-// open makes the chosen source readable, or refuses it.
+// open makes the chosen source of m readable, or refuses it.
 func (p *Plan) open(ctx context.Context, m *Mirror) error {
 	s := m.Chosen
 	if s.Host != "" {
@@ -356,7 +359,7 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 	return nil
 }
 
-// insteadOfSaved returns what remains to be done if the history of s cannot be rebuilt, as after packs.
+// insteadOfSaved returns advice for the case that the saved history s cannot be rebuilt, as after packs.
 func (p *Plan) insteadOfSaved(m *Mirror, s *Source) string {
 	if p.At.TID == 0 && s.Last != 0 && len(m.here.Backups) > 0 {
 		flags := []string{"-at", s.Last.String()}

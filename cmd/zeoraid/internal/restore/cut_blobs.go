@@ -1,8 +1,8 @@
 package restore
 
-// A restore sets aside the blobs of the backend that it writes to, and a full resync those of the others. The mirror then
-// has no copy left that could show that an interrupted backup has cut a restored blob short, so the restore looks first.
-// This finds what a blobChooser cannot decide, as when the backends have no sums either.
+// An interrupted backup can cut a blob short, and only a backend's longer file shows that. A restore sets aside the blobs
+// of the backend that it writes to, and a full resync sets aside the blobs of the other backends, so the restore compares
+// the files first. This finds what a blobChooser cannot decide, as when the backends have no sums either.
 
 import (
 	"context"
@@ -17,8 +17,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 )
 
-// warnOfCutBlobs names the first blob in staged that is only the beginning of a local backend's file, and counts the others.
-// It reads only files that are shorter there, and ignores what it cannot read.
+// warnOfCutBlobs warns of the blobs in the directory staged that are only the beginning of a local backend's file. It
+// names the first, and counts them all. It reads a blob only if the staged file is the shorter one, and ignores what it
+// cannot read.
 func (m *Mirror) warnOfCutBlobs(ctx context.Context, staged string, warn func(string)) {
 	var dirs []string
 	for _, s := range filter(m.Sources, (*Source).hasLocalBlobs) {

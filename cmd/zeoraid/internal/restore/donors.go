@@ -1,6 +1,7 @@
 package restore
 
-// Every intact copy that this machine can read makes up for the damage and the gaps of the chosen source (rule O16).
+// A donor is another copy of the data that this machine can read. Donors supply what is damaged or missing in the chosen
+// source (rule O16).
 
 import (
 	"cmp"
@@ -26,7 +27,7 @@ func (m *Mirror) donors() (all []location.Donor) {
 		switch {
 		case s.isBackup(): // the state may be in an earlier timeline, or the archive may not reach it
 			all = append(all, location.Donor{Location: s.place, At: m.Choice.End}, location.Donor{Location: s.place})
-		case s.Kind == Saved: // its own part suffices, because the other files are donors too
+		case s.Kind == Saved: // the saved file alone suffices, because the files with the rest of its history are donors too
 			all = append(all, location.Donor{Location: location.Location{Kind: location.File, Target: s.place.Target}})
 		default:
 			all = append(all, location.Donor{Location: s.place})
@@ -40,8 +41,8 @@ func (m *Mirror) donors() (all []location.Donor) {
 	return all
 }
 
-// blobDirs returns the blob directories of m on this machine, also those that packs and restores have set aside, and
-// those whose log is lost.
+// blobDirs returns the existing blob directories of m on this machine. They include the directories that packs and
+// restores have set aside, and directories whose log is lost.
 func (m *Mirror) blobDirs(ctx context.Context) (all []staging.BlobDir) {
 	restoresOwnDatabase := m.Chosen.Kind != Other && !m.Chosen.Foreign
 	for _, s := range m.Sources {

@@ -11,7 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 )
 
-// unappliedDecision returns the stored decision, unless it has been applied or taken out. A damaged one is replaced.
+// unappliedDecision returns the stored decision. It returns nil if the decision has been applied, if its mirrors were
+// taken out of the configuration, or if it is damaged, so that the new decision replaces it.
 func (p *Plan) unappliedDecision() (*decision.Decision, error) {
 	d, err := p.dir.Load()
 	isApplied := d != nil && d.State == decision.Applied
@@ -21,15 +22,16 @@ func (p *Plan) unappliedDecision() (*decision.Decision, error) {
 	return d, err
 }
 
-// isTakenOut reports whether d, which may be nil, is unfinished, and a standalone server keeps it until its mirrors
-// are configured again.
+// isTakenOut reports whether d, which may be nil, is an unfinished decision of a standalone server, and none of its
+// mirrors is configured. The server keeps d until they are configured again.
 func (p *Plan) isTakenOut(d *decision.Decision) bool {
 	isConfigured := func(c decision.Choice) bool { return p.mirror(c.Mirror) != nil }
 	isUnfinished := d != nil && d.State == decision.Begun
 	return isUnfinished && p.Config.Cluster == nil && !slices.ContainsFunc(d.Choices, isConfigured)
 }
 
-// checkTakenOut refuses to replace such a decision, because a server has only one barrier (rule O3).
+// checkTakenOut refuses to replace a decision whose mirrors were taken out, because a server has only one barrier (rule
+// O3).
 func (p *Plan) checkTakenOut(d *decision.Decision) error {
 	if p.Empty() {
 		return nil
@@ -77,7 +79,7 @@ func (p *Plan) continuesEarlier() bool {
 	return p.halfRestored && (p.wantsNewest() || repeatsWhileStopped)
 }
 
-// addIfLost adds m to an unfinished restore that cannot finish without it.
+// addIfLost adds m to an unfinished restore if m has lost its data, because the restore cannot finish otherwise.
 func (p *Plan) addIfLost(ctx context.Context, m *Mirror) error {
 	isRequested := p.wantsNewest() && p.covers(m)
 	if isRequested && m.isLost() && p.Earlier.Choice(m.Name) == nil {
@@ -104,12 +106,12 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 		c.Seen = earlier.Seen
 		c.ReplacedEnd = earlier.ReplacedEnd
 		c.SavedLogPath = earlier.SavedLogPath
-		c.Newest = false // the way back leads to the state before both
+		c.Newest = false // the way back leads to the state before both restores
 		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
 		if c.Staged && target != nil {
 			end, err := Staging(target.file()).Staged(ctx)
 			c.Staged = end != 0
-			if err != nil { // otherwise it has been installed
+			if err != nil { // without an error, an end of 0 means that the data has been installed
 				return err
 			}
 		}

@@ -1,7 +1,7 @@
 package restore
 
-// A backup's URL, or -from, can name the archive of another database. Its tids show nothing, because a pack of
-// either database would explain why the other's are absent (rule O18).
+// A backup's URL, or -from, can name the archive of another database. Comparing tids does not reveal that, because a pack
+// of either database would explain why the other's tids are absent (rule O18).
 
 import (
 	"context"
@@ -33,7 +33,8 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 	if len(logs) > 0 {
 		return !slices.ContainsFunc(logs, func(b *Source) bool { return examine.Relate(ctx, s.archive, b.log) != archive.Unrelated })
 	}
-	// Without a log to compare, the owner decides. One that has replaced this mirror has its transactions.
+	// Without a log to compare, the archive's owner decides. An owner that has replaced this mirror has this mirror's
+	// transactions, so its archive is not foreign.
 	owner, err := examine.Ask(ctx, s.archive.Ownership)
 	if err != nil || owner.ID == "" {
 		return false
@@ -66,7 +67,7 @@ func (p *Plan) refuseForeign(m *Mirror, s *Source) error {
 		"%v holds another database", s)
 }
 
-// checkForeign refuses to replace a database by another that the operator has not named (rule O5).
+// checkForeign refuses to replace a database by another database, unless the operator has named the source (rule O5).
 func (p *Plan) checkForeign(ctx context.Context) error {
 	for _, m := range p.restored() {
 		s := m.Chosen

@@ -21,16 +21,17 @@ import (
 // runSeparator divides the runs of several mirrors in the value of -run. It needs no quotes.
 const runSeparator = "+"
 
-// History is a history of a mirror other than the one in its in-sync backends.
+// History is a history of a mirror that its in-sync backends do not have.
 type History struct {
 	Source string      `json:"source"`
-	Run    string      `json:"run,omitempty"` // unless it is the current timeline of its archive, or in none
+	Run    string      `json:"run,omitempty"` // empty for the current timeline of an archive, and outside archives
 	Last   storage.TID `json:"last"`
-	// Missing means that it has archived commits that the mirror lacks, and that no operator has given up.
+	// Missing means that the history has archived commits that the mirror lacks, and that no operator has given up.
 	Missing bool `json:"missing,omitempty"`
 	// Foreign means that it is the history of another database.
 	Foreign bool `json:"foreign,omitempty"`
-	// Command previews its restore. It is empty if the archive cannot restore any of it, or is another mirror's.
+	// Command previews the restore of the history. It is empty if the archive cannot restore any of it, or belongs to
+	// another mirror.
 	Command string `json:"command,omitempty"`
 
 	source *Source
@@ -105,7 +106,7 @@ func (p *Plan) isUnserved(ctx context.Context, m *Mirror, s *Source) bool {
 		return local == nil || !examine.Has(ctx, local.log, s.Last)
 	case len(served) == 0, m.inSync(s):
 		return false
-	case s.Kind == Backend: // on a busy site, one that was read later can seem to be ahead
+	case s.Kind == Backend: // on a busy site, a backend that was read later can seem to be ahead
 		return local != nil && !isLater && !examine.MayHaveHad(ctx, local.log, s.Last, storage.MaxTID)
 	case isLater:
 		return true
@@ -113,7 +114,7 @@ func (p *Plan) isUnserved(ctx context.Context, m *Mirror, s *Source) bool {
 		return !examine.Has(ctx, local.log, s.Last) && examine.Relate(ctx, s.archive, local.log) != archive.Current
 	}
 	owner, err := examine.Ask(ctx, s.archive.Ownership) // only other hosts can read the served log
-	// A refounded cluster has another id too, until it has adopted the archive.
+	// Another owner proves nothing yet: a refounded cluster also has another id, until it has adopted the archive.
 	return err == nil && owner.ID != m.record.Mirror && !p.isServedElsewhere(ctx, m, s.Last)
 }
 
@@ -137,7 +138,7 @@ func (p *Plan) previewCommand(m *Mirror, s *Source, flags ...string) string {
 	return p.commandFor(m, s, flags)
 }
 
-// hostFor returns a host that can restore s: one that can read it, and has a backend of m. "" means this one.
+// hostFor returns a host that can restore s, because it can read s and has a backend of m. "" means this host.
 func (m *Mirror) hostFor(s *Source) string {
 	remoteSource := find(m.Sources, (*Source).isOnRunningHost)
 	needsOtherHost := s.isBackup() && m.chooseTarget() == nil
@@ -158,7 +159,7 @@ func (p *Plan) commandFor(m *Mirror, s *Source, flags []string) string {
 	return Command(p.Config, flags...)
 }
 
-// offerRun returns the command for as much of a timeline as is restorable, or "".
+// offerRun returns the command that previews the restore of as much of t as is restorable, or "".
 func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 	if len(t.Ranges) == 0 {
 		return ""
@@ -169,8 +170,8 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 	return p.previewCommand(m, s, "-run", t.Run)
 }
 
-// offerJointRestore sets site.jointCommand and Mirror.jointHistory if several mirrors of s have left a timeline at once. Their
-// archives lag by different amounts, and only a common restore finds a consistent point.
+// offerJointRestore sets site.jointCommand and Mirror.jointHistory if several mirrors of s have left a timeline at once.
+// Their archives lag by different amounts, and only a common restore finds a consistent point.
 func (p *Plan) offerJointRestore(ctx context.Context, s *site) {
 	var all []History
 	for _, m := range s.mirrors {
@@ -198,12 +199,14 @@ func (p *Plan) offerJointRestore(ctx context.Context, s *site) {
 	}
 }
 
-// byUrgency orders timelines by their ends, but undecided ones last.
+// byUrgency orders timelines from the least to the most urgent: undecided timelines follow all others, and otherwise the
+// later end follows the earlier.
 func byUrgency(a, b History) int {
 	return cmp.Or(compareBools(a.Missing, b.Missing), cmp.Compare(a.Last, b.Last))
 }
 
-// endedTogether reports whether clients have committed to the successor of neither timeline before the other ended.
+// endedTogether reports whether two timelines of different mirrors were left at once: both are undecided, or no client has
+// committed to the mirror of the earlier timeline between the two ends.
 func endedTogether(ctx context.Context, a, b History) bool {
 	if a.Last > b.Last {
 		a, b = b, a
@@ -216,7 +219,7 @@ func endedTogether(ctx context.Context, a, b History) bool {
 	return current != nil && !hasClientCommit(ctx, current, a.Last, b.Last)
 }
 
-// takesJoint reports whether m is restored to its part of site.jointCommand.
+// takesJoint reports whether the plan restores m to m.jointHistory.
 func (m *Mirror) takesJoint() bool {
 	h, s := m.jointHistory, m.Chosen
 	if h == nil || s == nil {
@@ -226,9 +229,10 @@ func (m *Mirror) takesJoint() bool {
 	return s.Last == h.Last || isSameRun
 }
 
+// leavesJoint reports whether m has a joint history that the plan does not restore.
 func (m *Mirror) leavesJoint() bool { return m.jointHistory != nil && !m.takesJoint() }
 
-// splitsJoint reports whether the plan restores only some parts of site.jointCommand.
+// splitsJoint reports whether the plan restores the joint histories of some mirrors of s, but not of all.
 func (s *site) splitsJoint() bool {
 	return s.hasMirror((*Mirror).takesJoint) && s.hasMirror((*Mirror).leavesJoint)
 }
@@ -282,8 +286,9 @@ func (p *Plan) examineBackup(ctx context.Context, m *Mirror, b config.Backup) (s
 	return s
 }
 
-// advanceBackups makes each backup stand for an undecided timeline that continues its current one, as it does
-// until a client commits. That is then the newest history in the backup.
+// advanceBackups switches each backup source to an undecided timeline that continues the backup's current timeline,
+// because that is the newest history in the backup. An undecided timeline continues the current one until a client
+// commits.
 func (m *Mirror) advanceBackups(ctx context.Context) {
 	for _, h := range m.Histories {
 		if s := h.source; h.isUndecided() && h.Last > m.newestTID() {
@@ -329,12 +334,14 @@ func (m *Mirror) lacksCommits() bool {
 	return slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })
 }
 
-// LeavesCommits reports whether a mirror that the request covers stays as it is, and lacks such commits.
+// LeavesCommits reports whether a mirror that the request covers stays as it is, although it lacks archived commits that
+// no operator has given up.
 func (p *Plan) LeavesCommits() bool { return p.leavesMirrorWith((*Mirror).lacksCommits) }
 
 // LeavesForeign is like LeavesCommits for a mirror whose backup holds another database.
 func (p *Plan) LeavesForeign() bool { return p.leavesMirrorWith((*Mirror).hasForeign) }
 
+// leavesMirrorWith reports whether a mirror that the request covers stays as it is, although it has a fault.
 func (p *Plan) leavesMirrorWith(hasFault func(*Mirror) bool) bool {
 	// The leader has decided about the data, but may not have adopted the archives yet.
 	otherHostLeads := p.leader != nil && p.leader != p.self

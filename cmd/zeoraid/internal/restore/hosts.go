@@ -83,7 +83,8 @@ type surveyRequest struct {
 	Local bool        `json:"local,omitempty"` // the command reads this host's backends itself
 }
 
-// ServeSurvey answers a command on nc. describe returns all fields but Sources. The command reports errors.
+// ServeSurvey answers a restore command on nc. describe returns all fields but Identity, Sources and Horizons. ServeSurvey
+// ignores errors, because the command reports them.
 func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe func(context.Context) Host) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -205,7 +206,7 @@ func forHost(secure *tls.Config, h config.Host) *tls.Config {
 	return secure
 }
 
-// exchange runs one round. The second updates the sources of the first in place.
+// exchange runs one round. Later rounds update the sources of the first round in place.
 func (p *peer) exchange(ctx context.Context, request any) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -229,7 +230,8 @@ func (p *peer) exchange(ctx context.Context, request any) error {
 	return nil
 }
 
-// lockedDir returns a state directory that a server is using, or "". Any other may have been lost.
+// lockedDir returns the state directory of a mirror that a server has locked, or "". It tries all mirrors, because the
+// state directories of some may have been lost.
 func (p *Plan) lockedDir() string {
 	for _, m := range p.Mirrors {
 		if isLocked(filepath.Join(m.here.StateDir, "lock"), syscall.Flock) {
@@ -239,8 +241,9 @@ func (p *Plan) lockedDir() string {
 	return ""
 }
 
-// isLocked asks for a shared lock, because NFS grants an exclusive one only to a writer. Any error but a conflict
-// would also keep a server from holding the lock. flock is [syscall.Flock]; tests replace it.
+// isLocked reports whether another process has locked the file at path. It asks for a shared lock, because NFS grants an
+// exclusive lock only to a writer. Only a conflict counts: any other error would also keep a server from holding the lock.
+// flock is [syscall.Flock]; tests replace it.
 func isLocked(path string, flock func(fd, how int) error) bool {
 	f, err := os.Open(path)
 	if err != nil {

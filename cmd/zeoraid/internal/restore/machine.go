@@ -1,6 +1,6 @@
 package restore
 
-// The checks that the command runs where the server does: on its host, and in its working directory.
+// These checks make sure that the command runs where the server does: on its host, and in its working directory.
 
 import (
 	"context"
@@ -90,7 +90,8 @@ func (p *Plan) warnOfUnseenServer(context.Context) error {
 	return nil
 }
 
-// checkDirs refuses a configuration that does not mean the files of this machine's server.
+// checkDirs refuses a configuration that does not lead to the files of this machine's server: a standalone configuration
+// on a host of a cluster, or relative paths in the wrong working directory.
 func (p *Plan) checkDirs(ctx context.Context) error {
 	if cfg := p.Config; cfg.Cluster == nil && cfg.Alone() == nil && cfg.WasAdopted() == nil {
 		return location.Refuse("use the configuration with the <cluster> section", "%s belongs to a host of a cluster", p.dir)

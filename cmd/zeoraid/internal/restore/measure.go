@@ -16,7 +16,7 @@ func (p *Plan) measure(ctx context.Context) error {
 	}
 	for _, v := range p.peers {
 		if v.err == nil {
-			_ = v.exchange(ctx, ends) // its sources then get no exact count
+			_ = v.exchange(ctx, ends) // after an error, the host's sources get no exact count
 		}
 	}
 	for _, m := range p.restored() {
@@ -35,7 +35,7 @@ func (p *Plan) measure(ctx context.Context) error {
 			p.warn("mirror %s: %v has another history than the one that it replaces, so transactions before its end may be discarded too", m.Name, m.Chosen)
 		}
 		p.warnIfRewritten(ctx, m)
-		last := m.record.Last.TID // it is stored only now and then
+		last := m.record.Last.TID // a lower bound, because the record is stored only now and then
 		if halt := m.halt(); halt != nil {
 			last = halt.Last
 		}

@@ -15,27 +15,28 @@ import (
 type Mirror struct {
 	Name    string    `json:"name"`
 	Sources []*Source `json:"sources"`
-	// Histories are those that its in-sync backends lack.
+	// Histories are the histories of the mirror that its in-sync backends lack.
 	Histories []History `json:"histories,omitempty"`
-	// Chosen is nil if the mirror stays as it is. Otherwise Choice and Keeps are set.
+	// Chosen is the source to restore, or nil if the mirror stays as it is. With a source, Choice is the mirror's part of
+	// the decision, and Keeps describes the transactions that the restored database has.
 	Chosen *Source         `json:"chosen,omitempty"`
 	Choice decision.Choice `json:"choice,omitzero"`
 	Keeps  Span            `json:"keeps,omitzero"`
 	// Repair is the command that brings back blobs which the served history lacks, or "".
 	Repair string `json:"repair,omitempty"`
 
-	here                *config.Mirror   // with only the backends of this machine
+	here                *config.Mirror   // the mirror's section, with only the backends of this machine
 	members             []config.Storage // the backends of all hosts
 	site                *site
 	record              Record
-	target              *Source
+	target              *Source   // the backend that becomes authoritative
 	currentBackend      *Source   // see findCurrent
-	jointHistory        *History  // its part of site.jointCommand, or nil
+	jointHistory        *History  // the history that site.jointCommand restores for this mirror, or nil
 	restoresDamage      bool      // see Plan.RestoresDamage
 	chosenByName        bool      // -from has chosen the source
 	chosenIsServed      bool      // Chosen is a backend from which clients are being served
-	equivalentSources   []*Source // otherwise, the others that have the same state, best first
-	rejectedChoice      *Source   // a cheaper one that may lack objects (rule O13), or nil
+	equivalentSources   []*Source // unless chosenIsServed, the other sources with the state of Chosen, best first
+	rejectedChoice      *Source   // the source that avoidPacks has replaced by Chosen (rule O13), or nil
 	mayHaveDanglingRefs bool      // a pack of another mirror may have removed objects that Chosen refers to
 }
 
@@ -116,6 +117,7 @@ func (m *Mirror) isLost() bool {
 	return m.lastArchivedTID() != 0 && !m.hasSource(mayHaveData)
 }
 
+// writeQuorum returns the configured write quorum, or its default.
 func (m *Mirror) writeQuorum() int {
 	full := filter(m.members, func(v config.Storage) bool { return v.Role == storage.RoleFull })
 	return cmp.Or(m.here.WriteQuorum, limits.DefaultWriteQuorum(len(full)))

@@ -1,8 +1,8 @@
 package restore
 
-// A pack keeps what the retained histories of the other databases refer to. Once one of them has been packed
-// beyond a time, a pack of another can remove an object that it referred to then, whatever that pack's own
-// time is (rule O13).
+// A pack of database B keeps the objects that the retained history of database A refers to. Once A has been packed beyond
+// a time T, any pack of B can remove an object that A referred to at T. If A is restored to T, B must therefore come from
+// a source that predates those packs (rule O13).
 
 import (
 	"context"
@@ -12,7 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// avoidPacks replaces each chosen source that may lack such objects by one with the same state, or warns.
+// avoidPacks replaces each chosen source from which a pack may have removed objects that a restored mirror refers to. The
+// replacement has the same state, and predates the packs. If there is no such source, avoidPacks warns.
 func (p *Plan) avoidPacks(ctx context.Context) error {
 	packedMirrors := filter(p.restored(), func(m *Mirror) bool { return p.relatedStorages(m) != nil && p.mayBePackedBeyond(ctx, m) })
 	for _, m := range p.Mirrors {
@@ -25,7 +26,7 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 			continue
 		}
 		candidates := append([]*Source{m.Chosen}, m.equivalentSources...)
-		if m.Chosen == nil { // it stays as it is
+		if m.Chosen == nil { // m is not restored, so its backends must have the objects
 			candidates = filter(m.Sources, m.mayBeServed)
 		}
 		safeSources := filter(candidates, func(s *Source) bool {

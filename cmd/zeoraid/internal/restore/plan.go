@@ -45,6 +45,7 @@ type Request struct {
 // wantsNewest reports whether the request leaves the choice of the data to the command.
 func (q Request) wantsNewest() bool { return q.At.TID == 0 && len(q.From) == 0 && q.Options.Run == "" }
 
+// covers reports whether -mirror names m, or is absent.
 func (q Request) covers(m *Mirror) bool { return len(q.Only) == 0 || slices.Contains(q.Only, m.Name) }
 
 // With returns the command line that repeats the request with further flags.
@@ -89,17 +90,17 @@ func (q Request) adviceToRunOn(host string) string {
 type Plan struct {
 	Request `json:"-"`
 	Mirrors []*Mirror `json:"mirrors"`
-	// Earlier is a decision that has not been applied, and that this one replaces. Carried are the choices
-	// that it takes over from that one.
+	// Earlier is a stored decision that has not been applied, and that this plan replaces. Carried are the choices that
+	// the plan takes over from Earlier.
 	Earlier  *decision.Decision `json:"earlier,omitempty"`
 	Carried  []decision.Choice  `json:"carried,omitempty"`
 	Running  bool               `json:"running"` // the server on this machine
 	Refound  bool               `json:"refound"`
 	Warnings []string           `json:"warnings,omitempty"`
-	// Together is the command for the timelines that several mirrors have left at once, or "". If several
-	// sites have one, it is the first.
+	// Together is the command that restores the timelines which several mirrors have left at once, or "". If several sites
+	// have such a command, it is that of the first site.
 	Together string `json:"together,omitempty"`
-	// Closing is the last line of the preview if the operator should rather run that command, or "".
+	// Closing is the last line of the preview if the operator should run such a joint command instead, or "".
 	Closing string `json:"closing,omitempty"`
 	// Untouched names the storages, mirrored or not, that a plan which is not empty leaves as they are.
 	Untouched []string `json:"untouched,omitempty"`
@@ -111,13 +112,13 @@ type Plan struct {
 	dir       decision.Dir
 	serverDir string // the result of lockedDir at the survey
 	peers     []*peer
-	// self and leader are nil unless such a host has answered.
+	// self is this host, and leader is the host that has the mirrors open. Each is nil unless that host has answered.
 	self, leader *peer
 	// silentMajority is the refusal to give up most hosts, if the plan does that.
 	silentMajority error
-	halfRestored   bool                   // by Earlier
+	halfRestored   bool                   // see isHalfRestored
 	checkedThrough map[string]storage.TID // how far the references of each storage have been read
-	user, sudoUser string                 // of the command, for the audit trail
+	user, sudoUser string                 // the user who runs the command, for the audit trail
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
@@ -230,6 +231,8 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	return nil
 }
 
+// remoteSources returns the sources of m that the other hosts have reported, and an unreadable source for each backend of
+// a host that has not answered.
 func (p *Plan) remoteSources(m *Mirror) (all []*Source) {
 	for _, host := range p.peers {
 		all = append(all, host.Sources[m.Name]...)
@@ -243,7 +246,8 @@ func (p *Plan) remoteSources(m *Mirror) (all []*Source) {
 	return all
 }
 
-// checkCluster decides whether the embedded etcd must be replaced.
+// checkCluster sets Plan.self and Plan.leader, takes the membership records from the leader, and decides whether the
+// embedded etcd must be replaced (Plan.Refound).
 func (p *Plan) checkCluster(context.Context) error {
 	c := p.Config.Cluster
 	if c == nil {
@@ -276,7 +280,7 @@ func (p *Plan) checkCluster(context.Context) error {
 			"host %s serves clients, and this host is not running", p.leader.name)
 	case p.self == nil && !anyHostHasQuorum && c.Embedded():
 		p.warn("the restore needs most hosts, or all if they are new; if most are lost for good, start this one and repeat the command")
-	case p.self == nil || p.self.Quorum:
+	case p.self == nil || p.self.Quorum: // etcd need not be replaced
 	case p.leaderHasRefounded() && p.wantsNewest():
 		p.Refound = true
 		p.warn("host %s leads a refounded cluster; this host joins it", p.leader.name)
@@ -299,8 +303,7 @@ func (p *Plan) checkCluster(context.Context) error {
 	return nil
 }
 
-// leaderHasRefounded reports whether a leader has a quorum in another store than that of this host, which
-// must have answered.
+// leaderHasRefounded reports whether a leader has a quorum in another etcd store than this host's. p.self must not be nil.
 func (p *Plan) leaderHasRefounded() bool {
 	hasLeader := p.leader != nil && p.leader.Quorum
 	return hasLeader && p.self.Store != "" && p.leader.Store != p.self.Store

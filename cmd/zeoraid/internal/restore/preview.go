@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+// when describes tid with its local time.
 func when(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
 
 // String returns the count and the times, for the preview.

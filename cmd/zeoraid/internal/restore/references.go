@@ -76,8 +76,8 @@ func (p *Plan) warnOfAmbiguous(report *dangling.Report) {
 	}
 }
 
-// isTrusted reports whether the consistent point has covered every storage that m can refer to. With more than one,
-// it relies on the declared names, which may be mixed up.
+// isTrusted reports whether the consistent point has covered every storage that m can refer to. If m can refer to several
+// storages, the point relies on their declared names, which may be mixed up, so it is trusted only if none is declared.
 func (p *Plan) isTrusted(m *Mirror) bool {
 	related := p.relatedStorages(m)
 	return m.site.isAligned && (len(related) == 1 || !slices.ContainsFunc(related, p.siteMap.Declared))
@@ -144,7 +144,7 @@ func (p *Plan) plainFiles() map[string]string {
 	return paths
 }
 
-// openFiles returns the readable ones among paths, as databases that do not change.
+// openFiles opens the readable files among paths, and returns them as databases that the restore does not change.
 func openFiles(ctx context.Context, paths map[string]string) (all []dangling.Database, closeAll func()) {
 	var sources []*Source
 	for _, name := range slices.Sorted(maps.Keys(paths)) {
@@ -180,7 +180,7 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	switch {
 	case m.site.splitsJoint():
 		return refuse(m.site.jointLine())
-	case isWanted: // a cut would remove what it was chosen for
+	case isWanted: // a cut would remove the commits for which s was chosen
 		return refuse(p.adviceForBoth(m, p.mirror(b.To)))
 	case !slices.Contains(p.Only, m.Name) && !p.isWayBack():
 		return refuse("to take that mirror back too, run: " + p.commandIncluding(m))
@@ -195,13 +195,15 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	return nil
 }
 
-// adviceForBoth returns how to restore target, which may be nil, to the moment at which the chosen history of m ends.
+// adviceForBoth returns advice on how to restore both m and target, which may be nil, to the moment at which the chosen
+// history of m ends.
 func (p *Plan) adviceForBoth(m, target *Mirror) string {
 	if target == nil || target.Chosen != nil || len(target.Histories) == 0 {
 		return "otherwise, choose an earlier time with -at"
 	}
 	at := m.Chosen.End
-	// If ZODB finishes in target after m, a history there may end with the other part of the same transaction.
+	// If ZODB finishes a transaction in target after m, a history of target may end with the other part of the last
+	// transaction of m. The moment must then include that part.
 	if later := filter(target.Histories, func(h History) bool { return h.Last >= at }); len(later) > 0 {
 		next := slices.MinFunc(later, func(a, b History) int { return cmp.Compare(a.Last, b.Last) }).Last
 		if points.Compare(target.Name, m.Name) > 0 && next.Time().Sub(at.Time()) < finishTime {
@@ -281,7 +283,7 @@ func (p *Plan) CheckLateCommits(ctx context.Context) error {
 	if first.Break == nil && len(first.Ambiguous) == 0 {
 		return first.Err
 	}
-	if err := backoff.Sleep(ctx, finishTime); err != nil { // its object may be about to be committed
+	if err := backoff.Sleep(ctx, finishTime); err != nil { // the referenced object may be about to be committed
 		return err
 	}
 	second := p.findLateBreaks(ctx)

@@ -1,6 +1,7 @@
 package restore
 
-// A saved tail takes its earlier blobs from the backend, where a restore of other files may since have replaced them.
+// A saved tail is a saved history that has only the end of a log. It takes its earlier blobs from the backend, where a
+// restore of other files may since have replaced them.
 
 import (
 	"context"
@@ -10,7 +11,8 @@ import (
 )
 
 // hasReplacedBlobs reports whether s may pair its records with other blobs than clients have read. The backend that
-// received the other files has compared nothing, so its tails count if the same one of another backend does.
+// received the restored files has compared no blobs, so its tails are not marked. A tail therefore also counts if a source
+// that ends with the same transaction is marked.
 func (m *Mirror) hasReplacedBlobs(s *Source) bool {
 	isMarkedTwin := func(other *Source) bool { return other.BlobsReplaced && other.Last == s.Last }
 	return s.BlobsReplaced || (s.isTail && m.hasSource(isMarkedTwin))

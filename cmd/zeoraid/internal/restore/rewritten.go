@@ -18,8 +18,8 @@ type openLog struct{ source *Source }
 func (l openLog) Name() string             { return l.source.String() }
 func (l openLog) Storage() storage.Storage { return l.source.log }
 
-// warnIfRewritten warns if a log from outside the mirror differs from the served one before its end, as a salvaged
-// one does. Neither the count of discarded transactions nor a way back by time covers that.
+// warnIfRewritten warns if a log from outside the mirror differs from the served log before its end, as a salvaged log
+// does. The count of discarded transactions does not show such a difference, and -at cannot reverse it.
 func (p *Plan) warnIfRewritten(ctx context.Context, m *Mirror) {
 	served := m.lastServed()
 	isOutsideLog := m.Chosen.Kind == Other && m.Chosen.archive == nil

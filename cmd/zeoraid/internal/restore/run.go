@@ -28,7 +28,7 @@ const (
 	pollInterval = 100 * time.Millisecond
 )
 
-// Run stages the data, and stores and returns the decision. For an empty plan, it withdraws any earlier one, and
+// Run stages the data, and stores and returns the decision. For an empty plan, it withdraws any earlier decision, and
 // returns nil. job supplies the options and callbacks of the copies, and step announces what takes time.
 func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*decision.Decision, error) {
 	p.Close() // the copies need the memory
@@ -55,7 +55,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 		return nil, err
 	}
 	if p.Earlier.Active() && slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return p.Earlier.Choice(m.Name) != nil }) {
-		replaced := *p.Earlier // it must not resume without its staged data
+		replaced := *p.Earlier // suspend it, so that it does not resume without its staged data
 		replaced.State, replaced.Problem = decision.Suspended, "the command that was to replace it did not finish"
 		if err := p.dir.Save(&replaced); err != nil {
 			return nil, err
@@ -161,7 +161,8 @@ func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decis
 			return d, err
 		}
 		stored, err := p.dir.Load()
-		// Looking takes the server's lock for a moment. A standalone server needs it only while it has this one.
+		// Call lockedDir under the decision's lock. It takes the server's lock for a moment, and a standalone server needs
+		// to take that lock only while it holds the decision's lock.
 		if p.Config.Cluster != nil || p.lockedDir() != "" {
 			lastAlive = time.Now()
 		}
@@ -182,8 +183,8 @@ func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decis
 	return d, nil
 }
 
-// awaitListeners gives a standalone server the time to listen again. It records the restore before that, and the
-// operator's next command must find it.
+// awaitListeners waits until a standalone server listens again. The server records the restore as applied before it
+// listens, and the operator's next command must reach it.
 func (p *Plan) awaitListeners(ctx context.Context) {
 	addresses := slices.Clone(p.Config.Server.Addresses)
 	if admin := p.Config.Admin.Address; admin != nil {

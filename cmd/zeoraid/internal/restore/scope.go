@@ -1,7 +1,7 @@
 package restore
 
-// A restore changes only the mirrors that need it (rule O14). But a cluster opens all of them again to apply it,
-// as does a server that restarts meanwhile, and neither serves any unless all open (rule O15).
+// A restore changes only the mirrors that need it (rule O14). But a cluster opens all mirrors again to apply it, as does a
+// server that restarts meanwhile. Both serve no mirror unless all mirrors open (rule O15).
 
 import (
 	"context"
@@ -17,11 +17,12 @@ import (
 // noticeTimeout outlasts the time that a server needs to notice the loss of a mirror's files.
 const noticeTimeout = 10 * time.Second
 
-// surveyInterval is the time between surveys that wait for that. Each also reads the archives.
+// surveyInterval is the time between the surveys during noticeTimeout. Each survey also reads the archives.
 const surveyInterval = 500 * time.Millisecond
 
-// sharedParts returns what the report of a failed mirror says about the parts of the commits of m, or nil if m has
-// committed since. Without that, cutting m would also cut every mirror whose last commits are not yet archived.
+// sharedParts returns points.Halt.Shared for m, from the halt of a mirror that has failed. It returns nil if there is no
+// such halt, or m has committed since. Without this knowledge, cutting m would also cut every mirror whose last commits
+// are not yet archived.
 func (p *Plan) sharedParts(m *Mirror) points.Point {
 	for _, other := range p.Mirrors {
 		if h := other.halt(); h != nil && h.Others[m.Name] != nil && h.Others[m.Name].Last == m.newestTID() {
@@ -33,7 +34,7 @@ func (p *Plan) sharedParts(m *Mirror) points.Point {
 
 // recallHalts sets the halts that the hosts remember, while the cluster has no leader.
 func (p *Plan) recallHalts() {
-	if p.leader != nil || slices.ContainsFunc(p.peers, func(v *peer) bool { return v.err != nil }) { // it may have led since
+	if p.leader != nil || slices.ContainsFunc(p.peers, func(v *peer) bool { return v.err != nil }) { // a silent host may have led since
 		return
 	}
 	for _, m := range p.Mirrors {
@@ -73,8 +74,8 @@ func (p *Plan) awaitNotice(ctx context.Context) error {
 	return p.surveyAgain(ctx)
 }
 
-// awaitLeadersNotice waits while a leader has not reported a mirror that has no data left. The cluster would
-// pass for healthy.
+// awaitLeadersNotice waits until the leader has reported each mirror that has no data left. Until then, the cluster would
+// seem healthy.
 func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 	isUnaware := func(leader *peer) bool {
 		return slices.ContainsFunc(p.Mirrors, func(surveyed *Mirror) bool {
@@ -97,8 +98,8 @@ func (p *Plan) awaitLeadersNotice(ctx context.Context) error {
 	return nil
 }
 
-// awaitsTakeover reports whether the request omits a mirror that has a backend without data, and no host has tried
-// to open it yet. Only that shows whether it is new or lost.
+// awaitsTakeover reports whether the request omits a mirror that has a backend without data, and no host has tried to open
+// that mirror yet. Only such an attempt shows whether the mirror is new or lost.
 func (p *Plan) awaitsTakeover() bool {
 	hasTried := func(v *peer) bool { return v.Records != nil || v.Blockers != nil }
 	mayBeLost := func(m *Mirror) bool {
@@ -121,7 +122,7 @@ func (p *Plan) surveyAgain(ctx context.Context) error {
 	return p.survey(ctx)
 }
 
-// isSpared reports whether m would be restored to what it serves.
+// isSpared reports whether m needs no change, because the chosen state is the state that m already serves.
 func (m *Mirror) isSpared() bool { return m.chosenIsServed && m.Chosen.End == m.Chosen.Last }
 
 // narrow takes the mirrors that need no change out of the plan, and sets Plan.Untouched.
@@ -168,7 +169,7 @@ func (p *Plan) checkUntouched(context.Context) error {
 	if b := p.siteMap.Blockage([]string{m.Name}); b.Separate {
 		hint += "; " + b.Advice(p.Config.Cluster != nil)
 	}
-	wouldGoBack := p.At.TID != 0 && !p.siteMap.Concerns(m.Name, p.Only) // to a time that was chosen for another site
+	wouldGoBack := p.At.TID != 0 && !p.siteMap.Concerns(m.Name, p.Only) // -at was chosen for another site
 	if !p.covers(m) && !wouldGoBack {
 		hint += "; to include it, run: " + p.With("-mirror", m.Name)
 	}
@@ -184,8 +185,8 @@ func (p *Plan) warnOfBlockedStart() {
 	}
 }
 
-// blocksServer reports whether a running server could not finish a restore that omits m. A stopped one can be
-// prepared one mirror at a time.
+// blocksServer reports whether a running server could not finish a restore that omits m. A stopped server is never
+// blocked, because its mirrors can be restored one at a time.
 func (p *Plan) blocksServer(m *Mirror) bool {
 	if p.isServing() {
 		// The server reopens everything for a mirror that is new to it.

@@ -4,13 +4,14 @@ import (
 	"slices"
 )
 
-// site is the mirrors that one transaction may write to. Those outside all <site> sections form one.
+// site is a group of mirrors that one transaction may write to. The mirrors outside all <site> sections form one site.
 type site struct {
 	mirrors   []*Mirror
-	isAligned bool // they all end at a consistent point, which has accounted for all references
-	// jointCommand is the command for the timelines that several of them have left at once, or "".
+	isAligned bool // all mirrors end at a consistent point, which has accounted for all references
+	// jointCommand restores the timelines that several of the mirrors have left at once, or is "". jointHost is the host
+	// to run it on.
 	jointCommand, jointHost string
-	isInClosing             bool // Plan.Closing has that command
+	isInClosing             bool // Plan.Closing has jointCommand
 }
 
 // groupMirrors sets Plan.sites and Mirror.site.
@@ -54,8 +55,8 @@ func (p *Plan) concerns(name string) bool {
 	return p.siteMap.Concerns(name, namesOf(filter(p.restored(), func(m *Mirror) bool { return !m.isSpared() })))
 }
 
-// ignores reports whether the request is for other sites than that of m, and can be applied without opening m. A
-// cluster opens all mirrors again, and an earlier decision may include m.
+// ignores reports whether the request is only for sites that do not include m, and can be applied without opening m. That
+// is never so in a cluster, which opens all mirrors again, or with an earlier decision, which may include m.
 func (p *Plan) ignores(m *Mirror) bool {
 	isForOtherSites := len(p.Only) > 0 && !p.siteMap.Concerns(m.Name, p.Only)
 	return isForOtherSites && p.Config.Cluster == nil && p.Earlier == nil

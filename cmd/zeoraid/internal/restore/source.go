@@ -26,7 +26,7 @@ import (
 const (
 	// countTimeout bounds a count of transactions, which on a large log would take as long as a restore.
 	countTimeout = 2 * time.Second
-	// maxSaved is how many of a backend's saved histories are examined, newest first. -from takes any.
+	// maxSaved is how many of a backend's saved histories are examined, newest first. -from can also name an older one.
 	maxSaved = 20
 	// maxAhead exceeds the time by which tids are ahead of the clock after several restarts.
 	maxAhead = 5 * time.Minute
@@ -53,19 +53,21 @@ type Source struct {
 	Kind Kind   `json:"kind"`
 	Name string `json:"name"`
 	Host string `json:"host,omitempty"` // empty if this machine reads it
-	// Last is its last transaction. End is the last one at the requested time, or 0 if it lacks that state.
+	// Last is the source's last transaction. End is its last transaction at the requested time, or 0 if the source lacks
+	// that state.
 	Last  storage.TID `json:"last"`
 	End   storage.TID `json:"end"`
 	Blank bool        `json:"blank,omitempty"` // see [compare.Blank]
-	// Packed means that it has been packed beyond the requested time.
+	// Packed means that the source has been packed beyond the requested time.
 	Packed bool `json:"packed,omitempty"`
-	// Problem is why it cannot be read, or lacks the requested state.
+	// Problem is why the source cannot be read, or lacks the requested state.
 	Problem string `json:"problem,omitempty"`
-	// Discards are its transactions that the restored database will not have.
+	// Discards are the source's transactions that the restored database will not have.
 	Discards Span `json:"discards,omitzero"`
-	// Forked means that it has neither the restored history nor only a part of that.
+	// Forked means that the source has diverged: its history neither contains the restored one nor is a prefix of it.
 	Forked bool `json:"forked,omitempty"`
-	// Rescued means that it is the copy of a deleted backend, which no operator has set aside.
+	// Rescued means that the source is the saved copy of a deleted backend, and not a history that an operator has set
+	// aside.
 	Rescued bool `json:"rescued,omitempty"`
 	// Foreign means that it is an archive of another database than the mirror's.
 	Foreign bool `json:"foreign,omitempty"`
@@ -75,7 +77,7 @@ type Source struct {
 	Unwritable string `json:"unwritable,omitempty"`
 
 	place   location.Location
-	member  *config.Storage  // of a local backend, or the one that a saved history lies beside
+	member  *config.Storage  // the section of a local backend, or of the backend beside which a saved history lies
 	log     storage.Storage  // nil if it is not open
 	archive *archive.Archive // nil unless it is a readable archive
 
@@ -132,7 +134,8 @@ func (s *Source) close() {
 	}
 }
 
-// examine opens s and fills in its fields. It abandons a disk that hangs. at is 0 for the latest state.
+// examine opens s, fills in its fields, and returns s. It abandons a disk that hangs. at is the requested time, or 0 for
+// the latest state.
 func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.Context) (storage.Storage, error)) *Source {
 	s.close()
 	found, err := examine.Open(ctx, open)
@@ -148,6 +151,8 @@ func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.
 	return s
 }
 
+// findEnd sets s.End to the last transaction at or before at, or to s.Last if at is 0. It returns an error if s lacks that
+// state.
 func (s *Source) findEnd(ctx context.Context, at storage.TID) (err error) {
 	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
@@ -239,7 +244,8 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			}
 			return savedFiles(f.Path, savedlog.Spare(here.StateDir, v.Name)), nil
 		})
-		// The time of a file says nothing about a tid in the future. The backend's own tids then show which is later.
+		// A saved history is no candidate for a time after it was set aside, which the modification time of its note
+		// shows. That time says nothing about a tid in the future, so the backend's own tids decide then.
 		tidsDecide := packtime.Ahead(at, time.Now()) && s.End != 0 && s.Last > at
 		for _, path := range slices.Backward(paths) {
 			// The file alone shows which times it covers. Its whole history is opened only if it is chosen.
@@ -254,7 +260,7 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			noteInfo, err := os.Stat(notePath)
 			wasSavedEarlier := err == nil && at.Time().After(noteInfo.ModTime().Add(maxAhead))
 			if mayBeOutdated && wasSavedEarlier {
-				saved.End = 0 // it had been set aside by then
+				saved.End = 0 // it was no longer served at the requested time
 			}
 			all = append(all, saved)
 		}
@@ -262,7 +268,8 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 	return all
 }
 
-// savedFiles returns the newest histories beside a backend, and in each place to which it is saved if it is deleted.
+// savedFiles returns the newest saved histories of a backend: beside its data file, and in each place where the server
+// saves a deleted data file.
 func savedFiles(dataFS, spare string) (all []string) {
 	var seen []string
 	for _, place := range slices.Concat([]string{dataFS, spare}, savedlog.Places(mounts.Resolve(dataFS))) {
@@ -276,8 +283,8 @@ func savedFiles(dataFS, spare string) (all []string) {
 	return all
 }
 
-// resolve returns the history of the archive s up to a time, or its current timeline for 0. It returns nil if s
-// is no archive, or that cannot be read.
+// resolve returns the history of the archive s up to at, or its current timeline if at is 0. It returns nil if s is not an
+// archive, or if that history cannot be read.
 func (s *Source) resolve(ctx context.Context, at storage.TID) (log storage.Storage, end storage.TID) {
 	return s.resolveRun(ctx, "", at)
 }
@@ -310,8 +317,8 @@ func (s *Source) mayHaveHad(ctx context.Context, tid storage.TID) bool {
 	return examine.MayHaveHad(ctx, s.log, tid, s.End)
 }
 
-// countAfter sets Discards to what follows end in log, the whole history of s. Without end in log, the
-// histories may have parted earlier.
+// countAfter sets s.Discards to the transactions after end in log, which is the whole history of s, and sets s.Forked. If
+// log lacks the transaction end, the histories may have diverged earlier, and the count is only a lower bound.
 func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storage.TID) {
 	s.Discards = countSpan(ctx, log, end, s.Last)
 	if log != nil && s.Last > end {
@@ -322,7 +329,8 @@ func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storag
 	}
 }
 
-// HasClientCommit reports whether log has, or may have, a later transaction that no forced start has written.
+// HasClientCommit reports whether log has a transaction later than after that no forced start has written. It also returns
+// true if log cannot be read.
 func HasClientCommit(ctx context.Context, log storage.Storage, after storage.TID) bool {
 	return hasClientCommit(ctx, log, after, storage.MaxTID)
 }

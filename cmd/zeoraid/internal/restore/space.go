@@ -24,7 +24,7 @@ const spaceHint = "free space or enlarge the file system, and repeat the command
 // refills holds what a restore writes on one machine, by mirror and backend.
 type refills map[string]map[string]*staging.Refill
 
-// horizons returns the last packed transaction of the local backends among sources that a resync would fill.
+// horizons returns the last packed transaction of each local backend among sources that a resync would fill, by name.
 func horizons(ctx context.Context, sources []*Source) map[string]storage.TID {
 	all := make(map[string]storage.TID)
 	for _, s := range sources {
@@ -48,7 +48,7 @@ func (s *Source) horizon(ctx context.Context) (tid storage.TID) {
 	return tid
 }
 
-// checkSpace refuses a plan that a disk of any host is too small for.
+// checkSpace refuses the plan if a disk of any host has too little free space for it.
 func (p *Plan) checkSpace(ctx context.Context) error {
 	byHost := make(map[string]refills)
 	sources := make(map[string][]*Source)
@@ -99,7 +99,8 @@ func (p *Plan) renameHint(ctx context.Context) string {
 		"stop the server, and before you start it again, run: " + strings.Join(commands, " && ")
 }
 
-// restoresDeletedFile reports whether m gets the whole saved copy of a local in-sync backend, which lacks no known commit.
+// restoresDeletedFile reports whether m is restored from the whole saved copy of a deleted, local, in-sync backend, and
+// that copy has every known commit.
 func (m *Mirror) restoresDeletedFile() bool {
 	s := m.Chosen
 	if !s.Rescued || s.file() == nil || !slices.Contains(m.record.InSync, s.member.Name) {

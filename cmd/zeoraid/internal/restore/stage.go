@@ -45,8 +45,8 @@ func (p *Plan) stage(ctx context.Context, m *Mirror, job transfer.Job, step func
 	return nil
 }
 
-// stageAny tries the chosen source, and then the others that have the same state. Damage and missing blobs
-// show only when all of a source is read.
+// stageAny stages the chosen source or, if that fails, another source that has the same state. The plan cannot choose
+// better, because damage and missing blobs show only when all of a source is read.
 func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	chosen := m.Chosen
 	firstErr := p.stageChosen(ctx, m, job, step)
@@ -59,7 +59,7 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 		}
 		if s.Host != "" {
 			hint := p.adviceToRunOn(s.Host)
-			if lacksBlobs { // that host may lack them too, and would name this one
+			if lacksBlobs { // that host may lack the blobs too, and would then name this host
 				hint = "all hosts may lack the same blobs: " + blobsHint + "; or, only if you have not tried it there yet, " + hint
 			} else if isDamaged {
 				hint = "to accept the damage, run: " + p.commandFrom(m, chosen) + "; or, " + hint
@@ -97,6 +97,8 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	return firstErr
 }
 
+// stageChosen copies the chosen source beside the target. If the source is a backend that is restored in place, it checks
+// the log and the blobs instead.
 func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	s, c := m.Chosen, m.Choice
 	m.restoresDamage = false
@@ -123,7 +125,8 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 		}
 		return err
 	}
-	// The other backends and the archives would be made equal to a damaged log.
+	// Refuse a damaged log if another source has the same state, because the other backends and the archives would be made
+	// equal to the damaged log.
 	mustBeIntact := len(m.equivalentSources) > 0
 	blobDir := s.place.BlobDir
 	needsCheck := mustBeIntact || blobDir != ""
@@ -163,8 +166,8 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 	return err
 }
 
-// records yields the records of log up to through, without their blobs. It calls tolerate for each
-// damaged transaction. If that is nil, damage is an error.
+// records yields the records of log up to through, without their blobs. It calls tolerate for each damaged transaction. If
+// tolerate is nil, damage is an error.
 func records(ctx context.Context, log storage.Storage, through storage.TID, tolerate func()) iter.Seq2[storage.Record, error] {
 	ctx = loadhint.IgnoreBlobs(ctx)
 	open := func(ctx context.Context) iter.Seq2[*storage.Transaction, error] { return log.Iterate(ctx, 0, through) }

@@ -23,7 +23,8 @@ import (
 // isUsable reports whether the backend s may become authoritative: it is enabled, and can be written.
 func (m *Mirror) isUsable(s *Source) bool { return s.Unwritable == "" && !m.isDisabled(s) }
 
-// isDisabled excepts a backend that -from names: an operator may have disabled it to keep its state.
+// isDisabled reports whether the backend s is disabled, and -from does not name it. An operator may have disabled a
+// backend to keep its state for this restore.
 func (m *Mirror) isDisabled(s *Source) bool {
 	isNamed := m.chosenByName && s == m.Chosen
 	return slices.Contains(m.record.Disabled, s.Name) && !isNamed
@@ -73,7 +74,9 @@ func whyUnwritable(f *config.FileStorage) string {
 		if unix.Stat(path, &stat) != nil {
 			continue
 		}
-		// Root's files are handed over, and the rights of a third user say nothing about the server's.
+		// A denial counts only if this process owns the file, or root has become the server's user and the file is not
+		// root's. Root's files are handed over to the server, and the rights of a third user say nothing about the
+		// server's.
 		isOwner := int(stat.Uid) == os.Geteuid()
 		actsAsServer := os.Getuid() == 0 && stat.Uid != 0
 		err := unix.Faccessat(unix.AT_FDCWD, path, unix.W_OK, unix.AT_EACCESS)
@@ -151,8 +154,8 @@ func (m *Mirror) mustCopy(s, target *Source) bool {
 	return canBeCopied && onlyTargetCanServe
 }
 
-// checkTarget refuses a target that is not usable. If the restore is possible nowhere else, it accepts a disabled
-// one, because only a running mirror can enable a backend.
+// checkTarget refuses a target that is not usable. If the restore is possible nowhere else, it accepts a disabled target,
+// because only a running mirror can enable a backend.
 func (p *Plan) checkTarget(m *Mirror) error {
 	t, s := m.target, m.Chosen
 	if m.isUsable(t) {
@@ -182,15 +185,16 @@ func (m *Mirror) dirs(s *Source) []string {
 	return (&config.Mirror{StateDir: m.here.StateDir, Members: []config.Storage{*s.member}}).Dirs()
 }
 
-// NewDirs returns the directories that must be created before [Plan.Run]. Beside a membership record, the
-// directory of another backend than the target is more likely to be on a disk that is not mounted.
+// NewDirs returns the directories that must be created before [Plan.Run]. If a mirror has a membership record, they
+// include only the target's: a missing directory of another backend is then more likely to be on a disk that is not
+// mounted.
 func (p *Plan) NewDirs() (all []string) {
 	all = []string{string(p.dir)}
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
 			if s == m.target || m.mayCreateDirs(s) {
 				dirs := m.dirs(s)
-				if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates that one itself
+				if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates the blob directory itself
 					dirs[len(dirs)-1] = filepath.Dir(filepath.Clean(f.BlobDir))
 				}
 				all = append(all, dirs...)
@@ -207,7 +211,7 @@ func (m *Mirror) mayCreateDirs(s *Source) bool {
 }
 
 // ResyncObstacles describes the backends that cannot follow the restore, because [Plan.NewDirs] leaves out their
-// directories. Of another host, it only knows that a backend is empty.
+// directories. It cannot see the directories of another host, and so describes every empty backend there.
 func (p *Plan) ResyncObstacles(ctx context.Context) (lines []string) {
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {

@@ -23,7 +23,7 @@ const blobWorkers = 16
 // Gaps are the blobs of which a directory has no intact file.
 type Gaps map[compare.BlobID]Gap
 
-// Gap is what is known of such a blob.
+// Gap is the reason why a blob is among the [Gaps].
 type Gap int
 
 // The kinds of gaps.
@@ -33,8 +33,8 @@ const (
 	Damaged
 )
 
-// Find adds the blobs of records that dir lacks. It costs one stat for each blob, and reads none. dir may be
-// empty, which only consumes the records.
+// Find adds to g each blob of records that dir lacks. It costs one stat for each blob, and reads no blob. If dir is "",
+// Find only consumes the records.
 func (g Gaps) Find(dir string, records iter.Seq2[storage.Record, error]) error {
 	layout, _, err := blobdir.LayoutOf(dir)
 	if dir != "" && err != nil && !errors.Is(err, fs.ErrNotExist) {

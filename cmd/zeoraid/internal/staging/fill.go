@@ -24,15 +24,16 @@ type blobFiles interface {
 	Close() error
 }
 
-// Filler copies blobs into the gaps of a blob directory, and removes them from its [Gaps]. Each must satisfy the
-// checksums that either side has recorded.
+// Filler copies blobs into the gaps of a blob directory, and removes them from its [Gaps]. Each blob must satisfy the
+// checksums that the donor or the destination has recorded.
 type Filler struct {
 	files blobFiles
 	dir   string
 	gaps  Gaps
 }
 
-// NewFiller returns the filler of place. Unless that is staged data, a server may be using it, and no file is replaced.
+// NewFiller returns a Filler for the blob directory of place. staged means that place is staged data. Otherwise a server
+// may be using the directory, and the Filler replaces no file.
 func NewFiller(ctx context.Context, place location.Location, staged bool, gaps Gaps) (*Filler, error) {
 	files, err := opening.Private[*filestorage.Storage]().OpenBlobFiles(ctx, place.Target, place.BlobDir)
 	if err != nil {
@@ -50,7 +51,8 @@ func (f *Filler) Close() error { return f.files.Close() }
 // BlobDir is a blob directory, with the log beside which its checksums lie. That log need not exist.
 type BlobDir struct {
 	Log, Path string
-	// Related means that it belongs to the restored database. Otherwise only checksums can show that a file is the right one.
+	// Related means that the directory belongs to the restored database. Otherwise only checksums can show that a file is
+	// the right one.
 	Related bool
 }
 
@@ -93,7 +95,7 @@ func (f *Filler) FromLog(ctx context.Context, donor location.Donor) (failed erro
 			var absent bool
 			absent, err = f.addBlob(ctx, id, rec.OpenBlob)
 			if absent && gap == Missing && donor.Kind == location.Archive {
-				f.gaps[id] = NeverArchived // for any other, an archive reports damage
+				f.gaps[id] = NeverArchived // an archive reports any other absent blob as damage
 			}
 		}
 		failed = cmp.Or(failed, err)
@@ -104,6 +106,7 @@ func (f *Filler) FromLog(ctx context.Context, donor location.Donor) (failed erro
 	return cmp.Or(f.files.Flush(), failed)
 }
 
+// addBlob copies one blob from a donor, and updates the gaps. absent means that the donor does not have the blob.
 func (f *Filler) addBlob(ctx context.Context, id compare.BlobID, open func(context.Context) (io.ReadCloser, error)) (absent bool, _ error) {
 	blob, err := open(heal.ForCopy(ctx))
 	if errtype.Is[*storage.NotFoundError](err) {

@@ -22,16 +22,17 @@ const blockSize = 4096
 
 // Refill is what a restore writes to one backend. Hosts exchange it, so it may only gain fields.
 type Refill struct {
-	// LastKept is the last transaction that the backend keeps, or 0. It saves the rest of its log.
+	// LastKept is the last transaction that the backend keeps, or 0. The backend saves the rest of its log.
 	LastKept storage.TID `json:"kept,omitempty"`
-	// Staged means that it receives a copy beside its files instead, and saves those by renaming them.
+	// Staged means that the backend instead receives a copy beside its files, and saves its files by renaming them.
 	Staged bool `json:"staged,omitempty"`
 	// Log and Blobs describe the restored transactions after LastKept.
 	Log   int64       `json:"log,omitempty"`
 	Blobs [][3]uint64 `json:"blobs,omitempty"` // oid, tid and size
 }
 
-// Weigh returns the refills of backends that keep source up to the given transactions, and receive it up to end.
+// Weigh returns a Refill for each tid in kept. It describes a backend that keeps the transactions of source up to that
+// tid, and receives the rest up to end.
 func Weigh(ctx context.Context, source storage.Storage, end storage.TID, kept []storage.TID) (refills []Refill, _ error) {
 	least := end
 	for _, tid := range kept {
@@ -68,10 +69,11 @@ type disk struct {
 	info    fs.FileInfo
 	need    int64
 	users   []string
-	staging bool // it must also keep a reserve
+	staging bool // data is staged on the disk, so a reserve must remain
 }
 
-// Add counts what r takes on b, whose open log may be nil. name describes b in a shortage.
+// Add counts the space that r needs on the backend b. log is the open log of b, or nil. name describes b in the text of a
+// shortage.
 func (d *Disks) Add(ctx context.Context, name string, b Backend, log storage.Storage, r *Refill) {
 	if r.Staged {
 		staged := max(sizeOf(b.stagedLog()), sizeOf(b.stagedLog()+placement.PartialSuffix))
@@ -90,8 +92,8 @@ func (d *Disks) Add(ctx context.Context, name string, b Backend, log storage.Sto
 	d.add(name, b.BlobDir, b.lackingBytes(ctx, r, dirs), false)
 }
 
-// lackingBytes returns the space for the blobs of r. One that has a file of its size in dirs, on the same disk,
-// is expected to become a hard link.
+// lackingBytes returns the space that the blobs of r need. A blob needs none if dirs has a file of its size on the same
+// disk, because that file is expected to be hard-linked.
 func (b Backend) lackingBytes(ctx context.Context, r *Refill, dirs []string) (bytes int64) {
 	home, err := os.Stat(b.BlobDir)
 	if err != nil {
@@ -117,7 +119,7 @@ func (b Backend) lackingBytes(ctx context.Context, r *Refill, dirs []string) (by
 	return bytes + int64(len(objects))*min(home.Size(), blockSize) // each has a directory
 }
 
-// add ignores a directory that does not exist, because its disk is unknown.
+// add adds need bytes to the disk of dir. It ignores a directory that does not exist, because its disk is unknown.
 func (d *Disks) add(user, dir string, need int64, staging bool) {
 	info, err := os.Stat(dir)
 	if err != nil || need <= 0 {

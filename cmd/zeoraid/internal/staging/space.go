@@ -63,8 +63,8 @@ func (b Backend) RenameCommand(saved string) string {
 	return cmdline.Other("mv", "-n", cmdline.Path(saved), cmdline.Path(path))
 }
 
-// copy runs job. Only the copy shows which blobs take space, and the server keeps writing, so copy also
-// watches the disks. If one runs low, it removes what it has staged.
+// copy runs job, and watches the free space meanwhile: only the copy shows which blobs take space, and the server keeps
+// writing. If a disk runs low, copy removes what it has staged.
 func (b Backend) copy(ctx context.Context, job transfer.Job, source storage.Storage, space diskSpace, resume bool) (transfer.Result, error) {
 	if !resume {
 		if err := b.reset(); err != nil {
@@ -114,8 +114,8 @@ func logSize(ctx context.Context, source storage.Storage, from, through storage.
 	return size, err
 }
 
-// weigh calls visit with about the size that each transaction of a range has in a Data.fs, and with the sizes of
-// its blobs. It reads no blob, and omits those that are neither files nor archived.
+// weigh calls visit for each transaction of a range, with its approximate size in a Data.fs and the sizes of its blobs. It
+// reads no blob, so it knows only the sizes of blobs that are files or archived.
 func weigh(ctx context.Context, source storage.Storage, from, through storage.TID, visit func(tid storage.TID, bytes int64, blobs map[storage.OID]int64)) error {
 	if a, ok := source.(*location.Archived); ok {
 		for info, err := range a.Point.Metadata(ctx, from, through) {
