@@ -62,8 +62,9 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	status := runExpecting(t, exitClean, "", "backup", "status", old)
 	first := regexp.MustCompile(`restorable +([0-9a-f]{16})`).FindStringSubmatch(status)[1]
 	checkCopiesReportOmittedHistory(t, old, first)
+	checkOvertakenArchiveGetsABase(t, old, minuteTID(12).String())
 	e.replace = []string{"040aa3ca0d1e2f30", first}
-	e.follow(manual.Find(t, "backup.md", "-at 040aa3ca0d1e2f30"), exitClean)
+	e.follow(manual.Find(t, "backup.md", "/srv/history"), exitClean)
 	runExpecting(t, exitUnknown, "with -dest-key-file", "copy", old, encrypted)
 	e.publish("between the copy and the reload")
 	e.edit("url "+old, "url "+encrypted+"\nkey-file "+key)
@@ -73,7 +74,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	if out := e.do("backup", "status"); !strings.Contains(out, first) {
 		t.Errorf("the new archive does not begin at %s:\n%s", first, out)
 	}
-	must(t, os.RemoveAll(old))
+	must(t, os.RemoveAll(old), os.RemoveAll(e.root+"/srv/history"))
 
 	before, blobs := minuteTID(20)-1, e.root+"/blobs"
 	runExpecting(t, exitClean, "", "restore", encrypted, e.root+"/a.fs", "-blob-dir", blobs, "-key-file", key, "-at", before.String())
@@ -98,5 +99,19 @@ func checkCopiesReportOmittedHistory(t *testing.T, source, first string) {
 		if out := runExpecting(t, exitClean, "", args...); strings.Contains(out, "lacks the history") {
 			t.Errorf("%q: %s", args, out)
 		}
+	}
+}
+
+// checkOvertakenArchiveGetsABase repeats a copy between archives after a pack. Without a new base, the destination would
+// keep what the pack has removed, and could never expire it.
+func checkOvertakenArchiveGetsABase(t *testing.T, source, beforePack string) {
+	dest := emptyArchive(t, t.TempDir()+"/archive", nil)
+	runExpecting(t, exitClean, "", "copy", source, dest, "-at", beforePack)
+	out := runExpecting(t, exitClean, "", "copy", source, dest)
+	if bases, _ := filepath.Glob(dest + "/base/*/manifest*"); len(bases) != 2 {
+		t.Errorf("the copy has the bases %q", bases)
+	}
+	if strings.Contains(out, "lacks the history") {
+		t.Errorf("the copy has kept its earlier history, but says: %s", out)
 	}
 }

@@ -242,7 +242,7 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 	}
 	if r.Omitted.From != 0 {
 		end += fmt.Sprintf("; like the packed database, it lacks the history before %s; to include what the archive has of that, "+
-			"copy to a new DEST with -at %v, and then again without", describeTID(r.Omitted.Before), r.Omitted.From)
+			"copy to a new file with -at %v, and then again without", describeTID(r.Omitted.Before), r.Omitted.From)
 	}
 	if r.Transactions == 0 {
 		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)

@@ -104,7 +104,7 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 
 // count records that a transaction has been copied.
 func (c *copier) count(tid storage.TID, bytes int64, done float64) {
-	c.first = cmp.Or(c.first, tid)
+	c.isNewCopy = c.isNewCopy || c.result.Last == 0
 	c.result.Last, c.result.Done = tid, done
 	c.result.Transactions++
 	c.result.Bytes += bytes

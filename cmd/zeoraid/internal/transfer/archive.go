@@ -23,9 +23,6 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 			return err
 		}
 	}
-	if err := c.useEarlierBase(ctx); err != nil {
-		return err
-	}
 	source := &tap{Storage: c.source, c: c, through: storage.MaxTID, after: c.result.Last, digester: c.newDigester()}
 	if c.at != 0 {
 		source.through = through

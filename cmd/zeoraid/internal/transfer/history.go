@@ -17,11 +17,11 @@ type Omitted struct {
 	Before storage.TID // the earliest state of the copy
 }
 
-// findOmitted sets the result's Omitted, if the copy has taken packed transactions from an archive. The copy is
+// findOmitted sets the result's Omitted, if a new copy has taken packed transactions from an archive. The copy is
 // complete by now, so a failure is only a warning.
 func (c *copier) findOmitted(ctx context.Context) {
 	source, isArchive := c.source.(*location.Archived)
-	if !isArchive || c.first == 0 || c.first > source.Point.Horizon {
+	if !isArchive || !c.isNewCopy || source.Point.Horizon == 0 {
 		return
 	}
 	timelines, err := source.Archive.Timelines(ctx)
@@ -39,21 +39,4 @@ func (c *copier) findOmitted(ctx context.Context) {
 			}
 		}
 	}
-}
-
-// useEarlierBase is [copier.chooseBase] for a destination archive. If the newest base of the source was packed beyond the
-// end of the destination, this round reads from an earlier base that was not.
-func (c *copier) useEarlierBase(ctx context.Context) error {
-	source, isArchive := c.source.(*location.Archived)
-	last := c.result.Last
-	if !isArchive || last == 0 || last >= source.Point.Horizon {
-		return nil
-	}
-	target := source.Target
-	target.FullHistory = true
-	earlier, err := source.Archive.Resolve(ctx, target)
-	if err == nil && earlier.Horizon <= last {
-		source.Point = earlier
-	}
-	return err
 }
