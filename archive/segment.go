@@ -24,6 +24,7 @@ const (
 	metadataEntry    = "transactions.jsonl"
 	recordsEntry     = "records"
 	maxMetadataBytes = 1 << 30 // a transaction with about six million blobs
+	shortLineBytes   = 100     // of a transaction without user, description and extension
 	checksumLen      = 32      // hex digits of the SHA-256 of the stored bytes
 )
 

@@ -92,28 +92,9 @@ func (a *Archive) decode(stored io.Reader, c *contents, records bool) error {
 // parse reads the tar file of a segment.
 func (c *contents) parse(file io.Reader, records bool) error {
 	r := tar.NewReader(file)
-	if size, err := nextEntry(r, metadataEntry); err != nil {
+	total, err := c.parseMetadata(r)
+	if err != nil {
 		return err
-	} else if size > maxMetadataBytes {
-		return fmt.Errorf("%s is too large", metadataEntry)
-	}
-	total := 0 // records
-	for lines := json.NewDecoder(r); ; {
-		var e entry
-		err := lines.Decode(&e)
-		if err == io.EOF {
-			break
-		}
-		if err == nil {
-			err = e.validate()
-		}
-		if c.size += e.Bytes; err == nil && c.size < 0 {
-			err = errors.New("the transactions are too large")
-		}
-		if err != nil {
-			return err
-		}
-		c.entries, total = append(c.entries, e), total+e.Records
 	}
 	if size, err := nextEntry(r, recordsEntry); err != nil {
 		return err
@@ -124,6 +105,39 @@ func (c *contents) parse(file io.Reader, records bool) error {
 		return nil
 	}
 	return ungroup(r, c.size, total, &c.records)
+}
+
+// parseMetadata reads the first entry of the tar file, and returns the number of records.
+func (c *contents) parseMetadata(r *tar.Reader) (records int, err error) {
+	size, err := nextEntry(r, metadataEntry)
+	if err != nil {
+		return 0, err
+	}
+	if size > maxMetadataBytes {
+		return 0, fmt.Errorf("%s is too large", metadataEntry)
+	}
+	c.entries = make([]entry, 0, min(size, segmentBytes)/shortLineBytes)
+	lines := json.NewDecoder(r)
+	var e entry // outside the loop, because Decode moves it to the heap
+	for {
+		e = entry{}
+		err := lines.Decode(&e)
+		if err == io.EOF {
+			return records, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+		if err := e.validate(); err != nil {
+			return 0, err
+		}
+		c.size += e.Bytes
+		if c.size < 0 {
+			return 0, errors.New("the transactions are too large")
+		}
+		c.entries = append(c.entries, e)
+		records += e.Records
+	}
 }
 
 func nextEntry(r *tar.Reader, name string) (size int64, err error) {
