@@ -260,6 +260,9 @@ func (v *verifier) restore(ctx context.Context) (err error) {
 		}
 		v.restored = true
 	}
+	if v.total.Blobs == 0 {
+		return nil
+	}
 	walkErr := v.point.walk(ctx, 0, v.point.TID, false, func(_ *contents, e *entry, _ int64) bool {
 		err = v.checkBlobs(ctx, e)
 		return err == nil
