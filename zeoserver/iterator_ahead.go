@@ -10,7 +10,8 @@ import (
 
 // A client makes at least four calls for each transaction. For a small one, waking the slow lane and starting an
 // iteration for its records cost many times as much as reading it. While a client reads small transactions, its iterator
-// therefore reads ahead, and the connection's reader answers from memory.
+// therefore reads ahead, and the connection's reader answers from memory. A record iterator does the same within a large
+// transaction.
 
 const (
 	aheadBytes    = 32 << 10 // that an iterator reads ahead, and the limit of a small transaction's records
@@ -24,12 +25,13 @@ type aheadTxn struct {
 	whole   bool // whether records has them all
 }
 
-// lookahead is what a transaction iterator has read and not yet passed. Parking discards it.
+// lookahead is what an iterator has read and not yet passed. Parking discards it.
 type lookahead struct {
 	enabled bool     // the last transaction whose records were read was small
 	current aheadTxn // the last one returned
 	next    []aheadTxn
-	err     error // follows next
+	records []storage.Record // of a record iterator
+	err     error            // follows next or records
 }
 
 // useIterators queues a call that uses the iterators.
@@ -57,6 +59,14 @@ func (c *conn) stepIterator(k call, id int64, inMemory func(*iterator) bool, ste
 }
 
 func (i *iterator) hasNextInMemory() bool { return len(i.ahead.next) > 0 }
+
+// hasNextRecordInMemory is false for a large record, whose reply must wait for space.
+func (i *iterator) hasNextRecordInMemory() bool {
+	if own := i.ahead.records; len(own) > 0 {
+		return len(own[0].Data) <= aheadBytes
+	}
+	return i.hasRecordsInMemory()
+}
 
 // hasRecordsInMemory reports whether i is a record iterator whose records its parent holds.
 func (i *iterator) hasRecordsInMemory() bool {
@@ -121,4 +131,22 @@ func (t *aheadTxn) readRecords(txn *storage.Transaction) (size int) {
 	}
 	t.records, t.whole = records, true
 	return size
+}
+
+// readRecordsAhead reads the next record of r. It continues unless the client may want only the first few.
+func (c *conn) readRecordsAhead(r *iterator) {
+	a := &r.ahead
+	a.records = nil // its array still holds the records that were returned
+	for size := 0; size < aheadBytes; {
+		rec, err, ok := c.readRecord(r)
+		if err != nil || !ok {
+			a.err = err
+			return
+		}
+		a.records = append(a.records, rec)
+		if r.returned < deepRecords {
+			return
+		}
+		size += aheadOverhead + len(rec.Data)
+	}
 }

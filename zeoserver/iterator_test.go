@@ -2,6 +2,7 @@ package zeoserver_test
 
 import (
 	"context"
+	"io"
 	"iter"
 	"slices"
 	"strings"
@@ -203,6 +204,56 @@ func TestLargeRecordsBetweenSmallTransactionsAreReadOnce(t *testing.T) {
 	if n := s.yielded.Load(); n != txns {
 		t.Errorf("%d records took %d reads", txns, n)
 	}
+}
+
+// failingRecords ends the records of each transaction with an error.
+type failingRecords struct{ storage.Storage }
+
+func (s failingRecords) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range s.Storage.Iterate(ctx, from, through) {
+			if err == nil {
+				txn = &storage.Transaction{Meta: txn.Meta, Records: thenFail(txn.Records)}
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+}
+
+func thenFail(records iter.Seq2[storage.Record, error]) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		for rec, err := range records {
+			if !yield(rec, err) {
+				return
+			}
+		}
+		yield(storage.Record{}, io.ErrUnexpectedEOF)
+	}
+}
+
+func TestRecordsAreReadAheadWithinALimitAndKeepTheirError(t *testing.T) {
+	t.Parallel()
+	const objects = 600
+	s := &recordCounter{Storage: memstorage.New("1")}
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": failingRecords{s}}}).connect(t)
+	c.commitMany(1, objects)
+	s.yielded.Store(0)
+	id := c.must("iterator_start", zeowire.None(), zeowire.None())
+	txn, _ := c.must("iterator_next", id).Items()
+	records := c.must("iterator_record_start", id, txn[0])
+	for n := range storage.OID(objects) {
+		rec, _ := c.must("iterator_record_next", records).Items()
+		if oid, _ := rec[0].OID(); oid != n+1 {
+			t.Fatalf("record %d is of object %v", n, oid)
+		}
+		read := s.yielded.Load()
+		if n == 0 && read != 1 || n == 20 && (read < 100 || read == objects) {
+			t.Errorf("%d records were read for the first %d", read, n+1)
+		}
+	}
+	c.fails(zeowire.ClassStorage, "iterator_record_next", records)
 }
 
 func TestIteratorsAboveTheMemoryLimitAreRefused(t *testing.T) {
