@@ -5,6 +5,7 @@ package interop_test
 import (
 	"bytes"
 	"io"
+	"iter"
 	"runtime"
 	"slices"
 	"time"
@@ -25,6 +26,7 @@ func libraryFeatures() []feature {
 		{"`OpenBlob`", onMirror(readBlobs), file("download"), []sized{{smallBlobs, 500}}},
 		{"`Transact`", transactAll, file("commit"), []sized{{tinyTransactions, 1000}, {hugeTransaction, 20000}}},
 		{"`Iterate`", onMirror(iterateAll), file("iterate"), []sized{{tinyTransactions, 20000}}},
+		{"`Follow`", onMirror(followAll), file("iterate"), []sized{{tinyTransactions, 20000}}},
 		{"`History`", onMirror(listHistory), file("history"), []sized{{manyRevisions, 20000}}},
 		{"`History` below `WithCodec`", historyBelowCodec, file("history"), []sized{{manyRevisions, 2000}}},
 		{"`Undo`", onMirror(undoLast), file("undo"), []sized{{hugeChange, 50000}}},
@@ -143,8 +145,18 @@ func commitLayout(r *trial, s storage.Storage) error {
 }
 
 func iterateAll(r *trial, s storage.Storage) time.Duration {
+	return readLog(r, s.Iterate(r.ctx, 0, storage.MaxTID))
+}
+
+func followAll(r *trial, s storage.Storage) time.Duration {
+	return readLog(r, storage.Follow(r.ctx, s, 0))
+}
+
+// readLog times reading all records of log, up to the last transaction of the layout.
+func readLog(r *trial, log iter.Seq2[*storage.Transaction, error]) time.Duration {
+	last := r.layout.after(r.layout.Revisions)
 	return r.timed(func() error {
-		for transaction, err := range s.Iterate(r.ctx, 0, storage.MaxTID) {
+		for transaction, err := range log {
 			if err != nil {
 				return err
 			}
@@ -153,8 +165,11 @@ func iterateAll(r *trial, s storage.Storage) time.Duration {
 					return err
 				}
 			}
+			if transaction.TID == last {
+				return nil
+			}
 		}
-		return nil
+		return io.ErrUnexpectedEOF
 	})
 }
 

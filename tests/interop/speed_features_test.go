@@ -25,6 +25,7 @@ var (
 	smallBlobs       = shape{"small blobs", func(n int) layout { return layout{Objects: n, PerTransaction: 10, BlobBytes: 100} }}
 	blobRevisions    = shape{"revisions of one blob", func(n int) layout { return layout{Revisions: n, BlobBytes: 100} }}
 	largeBlob        = shape{"MB in one blob", func(n int) layout { return layout{BlobBytes: n * 1e6} }}
+	deletedObjects   = shape{"deleted objects", func(n int) layout { return layout{Objects: n, PerTransaction: 100, Deleted: true} }}
 	manyMirrors      = shape{"mirrors", func(int) layout { return layout{} }}
 )
 
@@ -78,11 +79,17 @@ func routeFeatures() []feature {
 	supplied := func(name, work string, databases ...sized) feature {
 		return feature{name, wholeWork(work, "supplied:$mirror"), peer{"`runzeo`", wholeWork(work, "zeo:$runzeo")}, databases}
 	}
+	secure := func(name, work string, databases ...sized) feature {
+		return feature{name, overTLS(work, "tls:$mirror"), peer{"`runzeo`", overTLS(work, "tls:$runzeo")}, databases}
+	}
 	return []feature{
+		secure("TLS: load", "load", sized{scatteredOIDs, 5000}),
+		secure("TLS: download", "download", sized{largeBlob, 200}),
 		supplied("Supplied client: load", "load", sized{scatteredOIDs, 5000}),
 		supplied("Supplied client: commit", "commit", sized{hugeTransaction, 20000}),
 		supplied("Supplied client: download", "download", sized{smallBlobs, 500}),
 		through("Proxy: load", "load", "zeo:$proxy", sized{scatteredOIDs, 5000}),
+		through("Caching proxy: load", "load", "zeo:$cachingProxy", sized{scatteredOIDs, 5000}),
 		through("Standby: load", "load", "zeo:$standby", sized{scatteredOIDs, 5000}),
 		through("Standby: commit", "commit", "zeo:$standby", sized{tinyTransactions, 500}),
 		through("Standby: download", "download", "zeo:$standby", sized{largeBlob, 200}),
@@ -122,6 +129,7 @@ func commandFeatures() []feature {
 		{"`show -history`", commands("zeoraid show $file 0x1 -history"), peer{}, []sized{{manyRevisions, 2000}}},
 		{"`export`", commands("zeoraid export $file -oid 0x0 -force -before $end -o $out/root.zexp"), peer{},
 			[]sized{{scatteredOIDs, 50000}}},
+		{"`undelete`", undeleteAfterPack, peer{}, []sized{{deletedObjects, 20000}}},
 	}
 }
 
@@ -137,6 +145,9 @@ func archiveFeatures() []feature {
 		{"`restore`", commands("zeoraid restore -blob-dir $out/blobs $archive $out/Data.fs"), restore,
 			[]sized{fewer, tiny, {largeRecords, 50}, blobs}},
 		{"`backup verify`", commands("zeoraid backup verify -temp-dir $out $archive"), verify, []sized{fewer, tiny}},
+		{"Encrypted backup", commands("zeoraid copy -key-file $key -blob-dir $blobs $file $newEncrypted"), backup, []sized{fewer, blobs}},
+		{"Encrypted `restore`", commands("zeoraid restore -key-file $key -blob-dir $out/blobs $encrypted $out/Data.fs"), restore,
+			[]sized{fewer, blobs}},
 		{"Backup to S3", commands("zeoraid copy -blob-dir $blobs $file $newBucket"), backup, []sized{fewer, blobs}},
 		{"`restore` from S3", commands("zeoraid restore -blob-dir $out/blobs $bucket $out/Data.fs"), restore, []sized{fewer, blobs}},
 	}

@@ -5,12 +5,15 @@ package interop_test
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/json"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -32,6 +35,7 @@ type layout struct {
 	RecordBytes    int  `json:"record_bytes"` // 20 by default, besides the class
 	BlobBytes      int  `json:"blob_bytes"`   // if positive, all objects are blobs
 	Scattered      bool `json:"scattered"`
+	Deleted        bool `json:"deleted"` // a container holds the objects, and a further transaction removes it from the root
 
 	FirstTID uint64 `json:"first_tid"`
 	TIDStep  uint64 `json:"tid_step"`
@@ -79,6 +83,7 @@ type trial struct {
 	db      sized
 	layout  layout
 	empty   bool              // whether servers and copies start without the database
+	ssl     string            // the section of <zeo>, if any
 	values  map[string]string // of the variables that have been expanded
 	servers []*process        // their CPU time counts
 }
@@ -126,6 +131,8 @@ func (r *trial) prepare(variable string) string {
 		return r.startRunzeo()
 	case "proxy":
 		return r.startProxy()
+	case "cachingProxy":
+		return r.startProxy("-cache-size", "64MB")
 	case "standby":
 		return r.startStandby()
 	case "newArchive":
@@ -136,6 +143,15 @@ func (r *trial) prepare(variable string) string {
 		return r.backUp("$newArchive")
 	case "bucket":
 		return r.backUp("$newBucket")
+	case "key":
+		return r.t.TempDir() + "/key"
+	case "newEncrypted":
+		url := r.t.TempDir()
+		r.run("zeoraid backup init -key-file $key " + url)
+		return url
+	case "encrypted":
+		r.run("zeoraid copy -key-file $key -blob-dir $blobs $file $newEncrypted")
+		return r.expand("$newEncrypted")
 	case "repozo":
 		return r.repozoRepository()
 	}
@@ -183,6 +199,25 @@ func serverWork(work, target string) action {
 // wholeWork is like serverWork, but also counts the Python process, without its start.
 func wholeWork(work, target string) action {
 	return func(r *trial) time.Duration { return r.work(work, target, "0") }
+}
+
+// overTLS is like serverWork. The server and the client share one certificate.
+func overTLS(work, target string) action {
+	return func(r *trial) time.Duration {
+		file := r.t.TempDir() + "/certificate.pem"
+		template := x509.Certificate{Subject: pkix.Name{CommonName: "benchmark"}}
+		testutil.NewCertificate(r.t, template, nil).Write(r.t, file, file)
+		r.t.Setenv("FEATURES_CERTIFICATE", file)
+		r.ssl = fmt.Sprintf("<ssl>\n certificate %s\n authenticate %[1]s\n</ssl>\n", file)
+		return r.work(work, target)
+	}
+}
+
+func undeleteAfterPack(r *trial) time.Duration {
+	r.work("pack", "zeo:$mirror")
+	r.awaitIdle()
+	container := r.layout.oid(r.layout.Objects)
+	return commands(fmt.Sprintf("zeoraid undelete -oid %v -before $end -blob-dir $blobs -dest $mirror -yes $file", container))(r)
 }
 
 func (r *trial) work(work, target string, pids ...string) time.Duration {
@@ -251,7 +286,7 @@ func (r *trial) awaitIdle() {
 // serveMirrors starts a server with a mirror for each pair of directories.
 func (r *trial) serveMirrors(pairs ...[2]string) *raid {
 	var conf strings.Builder
-	fmt.Fprintf(&conf, "<zeo>\n address %s\n</zeo>\n<admin>\n address %s\n</admin>\n", freeAddress(r.t), freeAddress(r.t))
+	fmt.Fprintf(&conf, "<zeo>\n address %s\n%s</zeo>\n<admin>\n address %s\n</admin>\n", freeAddress(r.t), r.ssl, freeAddress(r.t))
 	for i, dirs := range pairs {
 		fmt.Fprintf(&conf, "<raidstorage %d>\n state-dir %s\n", i+1, r.t.TempDir())
 		for j, dir := range dirs {
@@ -308,6 +343,9 @@ func idleMirrors(r *trial) time.Duration {
 
 func (r *trial) startRunzeo() string {
 	server := newRunzeo(r.t, r.t.TempDir())
+	conf, err := os.ReadFile(server.conf)
+	check(r.t, err)
+	check(r.t, os.WriteFile(server.conf, []byte(strings.Replace(string(conf), "</zeo>", r.ssl+"</zeo>", 1)), 0o600))
 	if !r.empty {
 		r.run("cp -a $file $file.index $blobs " + server.dir)
 	}
@@ -324,9 +362,10 @@ func (r *trial) listen(address, program string, args ...string) *process {
 	return p
 }
 
-func (r *trial) startProxy() string {
+func (r *trial) startProxy(flags ...string) string {
 	address := freeAddress(r.t)
-	proxy := r.listen(address, r.program, "proxy", address, r.expand("$mirror"))
+	args := slices.Concat([]string{"proxy"}, flags, []string{address, r.expand("$mirror")})
+	proxy := r.listen(address, r.program, args...)
 	r.servers = append(r.servers, proxy)
 	return address
 }

@@ -3,12 +3,15 @@
     features.py make LAYOUT DIR                  writes DIR/Data.fs and DIR/blobs
     features.py WORK LAYOUT TARGET DIR PID...    runs a function of WORKS, and prints the CPU seconds of the processes PID
 
-LAYOUT is the JSON of the Go type layout. TARGET is zeo:HOST:PORT for ZEO's client, supplied:HOST:PORT for the
-supplied client, or file:DIR. DIR is an empty directory. PID 0 is this process.
+LAYOUT is the JSON of the Go type layout. TARGET is zeo:HOST:PORT for ZEO's client, tls:HOST:PORT for the same with
+the PEM file $FEATURES_CERTIFICATE, supplied:HOST:PORT for the supplied client, or file:DIR.
+DIR is an empty directory. PID 0 is this process.
 """
 
 import json
+import os
 import random
+import ssl
 import struct
 import sys
 import time
@@ -29,6 +32,10 @@ MAPPING = b"\x80\x03cpersistent.mapping\nPersistentMapping\n.\x80\x03}X\x04\0\0\
 COUNTER = b"\x80\x03cBTrees.Length\nLength\n.\x80\x03J%b."
 
 
+def referencing(oids: list[bytes]) -> bytes:
+    return MAPPING % (b"](" + b"".join(b"C\x08%bQ" % oid for oid in oids) + b"e")
+
+
 @dataclass
 class Layout:
     objects: int
@@ -37,6 +44,7 @@ class Layout:
     record_bytes: int
     blob_bytes: int
     scattered: bool
+    deleted: bool
     first_tid: int
     tid_step: int
 
@@ -48,13 +56,19 @@ class Layout:
         return p64(self.first_tid + transaction * self.tid_step)
 
     def transactions(self) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yields the oids and records of each transaction. The first has only the root, which references all objects."""
+        """Yields the oids and records of each transaction. The first has the root, which leads to all objects."""
         oids = self.oids()
-        yield [(z64, MAPPING % (b"](" + b"".join(b"C\x08%bQ" % oid for oid in oids) + b"e"))]
+        if self.deleted:
+            container = p64(self.objects + 1)
+            yield [(z64, referencing([container])), (container, referencing(oids))]
+        else:
+            yield [(z64, referencing(oids))]
         source = random.Random(1)
         for _ in range(self.revisions):
             for start in range(0, len(oids), self.per_transaction):
                 yield [(oid, self.record(source)) for oid in oids[start : start + self.per_transaction]]
+        if self.deleted:
+            yield [(z64, referencing([]))]
 
     def record(self, source: random.Random) -> bytes:
         if self.blob_bytes:
@@ -221,6 +235,14 @@ WORKS: dict[str, Callable[[Run], None]] = {
 }
 
 
+def tls_context() -> ssl.SSLContext:
+    certificate = os.environ["FEATURES_CERTIFICATE"]
+    context = ssl.create_default_context(cafile=certificate)
+    context.load_cert_chain(certificate)
+    context.check_hostname = False
+    return context
+
+
 def open_target(target: str, scratch: Path) -> Any:
     kind, place = target.split(":", 1)
     if kind == "file":
@@ -230,7 +252,8 @@ def open_target(target: str, scratch: Path) -> Any:
     else:
         from ZEO.ClientStorage import ClientStorage
     host, port = place.split(":")
-    return ClientStorage((host, int(port)), wait_timeout=60, blob_dir=str(scratch / "cache"))
+    options: dict[str, Any] = {"ssl": tls_context()} if kind == "tls" else {}
+    return ClientStorage((host, int(port)), wait_timeout=60, blob_dir=str(scratch / "cache"), **options)
 
 
 def main(work: str, layout_json: str, target: str, scratch: str = "", *pids: str) -> None:
