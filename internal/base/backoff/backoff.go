@@ -46,6 +46,13 @@ func Delay(first, limit time.Duration, failures int) time.Duration {
 	return b.delay
 }
 
+// UntilTick returns the time until the clock next shows a multiple of interval, which is at most interval. Polls that
+// wait for it wake the process together, and a wakeup costs more than most polls.
+func UntilTick(interval time.Duration) time.Duration {
+	now := time.Now()
+	return now.Truncate(interval).Add(interval).Sub(now)
+}
+
 // Sleep waits for d. It returns the error of ctx if ctx is done first.
 func Sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {

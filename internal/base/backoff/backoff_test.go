@@ -11,6 +11,18 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
 
+func TestPollsThatStartApartWakeTogetherAndNeverLate(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) { // whose clock starts at a full second
+		for _, want := range []time.Duration{1000, 600, 200, 800} {
+			if got := backoff.UntilTick(time.Second); got != want*time.Millisecond {
+				t.Errorf("at %v, the next tick is in %v", time.Now(), got)
+			}
+			_ = backoff.Sleep(t.Context(), 400*time.Millisecond)
+		}
+	})
+}
+
 func TestDelaysDoubleUpToMax(t *testing.T) {
 	t.Parallel()
 	b := backoff.Backoff{Min: 3, Max: 20}

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
@@ -101,7 +102,12 @@ func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.
 	if tracker == nil {
 		return nil
 	}
-	stop := background.Go(ctx, func(ctx context.Context) { poll(ctx, decisionInterval, func() { note(haltOf(m)) }) })
+	stop := background.Go(ctx, func(ctx context.Context) {
+		for ctx.Err() == nil {
+			note(haltOf(m))
+			_ = backoff.Sleep(ctx, backoff.UntilTick(decisionInterval))
+		}
+	})
 	return func() {
 		stop()
 		note(tracker.Halt(false))
