@@ -95,7 +95,7 @@ type verifier struct {
 	a        *Archive
 	opts     VerifyOptions
 	progress verifyProgress
-	total    Summary // of point, for progress; zero while earlier states are read
+	total    Summary // of point; zero while earlier states are read
 	started  time.Time
 	point    *Point // the latest state, from one base
 	restored bool   // its file has been checked
