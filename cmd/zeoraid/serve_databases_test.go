@@ -171,6 +171,30 @@ func TestReloadAddsAndRemovesADatabase(t *testing.T) {
 	h.wantUndisturbed()
 }
 
+// Without a <site> section, the restored database may belong with the one that has been served all along.
+func TestAddedDatabaseRestoresItselfAndWarnsOfItsSite(t *testing.T) {
+	h := newHoster(t)
+	archive := t.TempDir()
+	runExpecting(t, exitClean, "created", "backup", "init", archive)
+	backup := restoringSection(archive, shortClaim)
+	lost := &hoster{t: t, dir: t.TempDir(), base: "<zeo>\naddress 127.0.0.1:0\n</zeo>\n"}
+	lost.install(lost.section("1", backup))
+	s, stop := serveMachine(t, lost.dir)
+	setRootOf(t, s.zeo, "1", "archived")
+	last, err := client(t, s.zeo).LastTID(t.Context())
+	must(t, err)
+	awaitArchived(t, s.admin, last)
+	stop()
+
+	h.install(h.section("shop", backup))
+	h.run(exitClean, "add storage shop", "reload")
+	wantRootOf(t, h.zeo, "shop", "archived")
+	if log := h.log.String(); !strings.Contains(log, "another mirror has kept its data") {
+		t.Errorf("unlike a start, the reload has not warned that the site may be inconsistent:\n%s", log)
+	}
+	h.wantUndisturbed()
+}
+
 // Above four mirrors, the default size of each cache depends on their number.
 func TestReloadAddsManyDatabasesBesideRunningCaches(t *testing.T) {
 	h := newHoster(t)

@@ -22,6 +22,12 @@ func (inv *inventory) siteIn(mirrors []*inventory) []*inventory {
 	return slices.DeleteFunc(slices.Clone(mirrors), func(other *inventory) bool { return !declared.Together(inv.name, other.name) })
 }
 
+// joinsServedSite reports whether the site of inv has a mirror that is being served, as when a reload adds inv.
+func (inv *inventory) joinsServedSite() bool {
+	declared := inv.env.cfg.SiteMap()
+	return slices.ContainsFunc(inv.env.served, func(name string) bool { return declared.Together(inv.name, name) })
+}
+
 // archivedPoint returns the last consistent point of a site's archives that have restore-if-missing.
 func archivedPoint(ctx context.Context, mirrors []*inventory) (consistent.Result, error) {
 	var all []consistent.Mirror
@@ -75,7 +81,7 @@ func choosePoints(ctx context.Context, mirrors []*inventory, lost []*restorer) e
 	if len(lost) == 0 {
 		return nil
 	}
-	var names []string
+	names := slices.Clone(lost[0].env.served)
 	for _, inv := range mirrors {
 		names = append(names, inv.name)
 	}
@@ -100,7 +106,8 @@ func choosePoints(ctx context.Context, mirrors []*inventory, lost []*restorer) e
 func choosePoint(ctx context.Context, mirrors []*inventory, lost []*restorer) error {
 	const survived = "another mirror has kept its data: a transaction that wrote to several databases may be kept in only some of them"
 	found := consistent.Result{Warning: survived}
-	if !slices.ContainsFunc(mirrors, func(inv *inventory) bool { return inv.record != nil }) {
+	hasRecord := slices.ContainsFunc(mirrors, func(inv *inventory) bool { return inv.record != nil })
+	if !hasRecord && !lost[0].joinsServedSite() {
 		var err error
 		if found, err = archivedPoint(ctx, mirrors); err != nil {
 			return lost[0].explain(err)
