@@ -53,6 +53,22 @@ func TestPackOfAMirrorThatIsBeingAddedWaitsForTheOthers(t *testing.T) {
 	r.must(err)
 }
 
+func TestMirrorThatCannotJoinNamesTheStorageWithTheStuckVote(t *testing.T) {
+	r := newRestarts(t, durableMirror("packed"))
+	_, join := r.openOther()
+	txn, err := r.Mirrors["packed"].Begin(t.Context(), storage.Meta{})
+	r.must(err)
+	_, err = txn.Vote(t.Context())
+	r.must(err)
+	defer txn.Abort(t.Context())
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	err = join(ctx)
+	if cause, ok := errors.AsType[*opening.StorageError](err); !ok || cause.Name != "packed" {
+		t.Errorf("got %v, want an error of storage packed", err)
+	}
+}
+
 // A restore would otherwise take the first mirror to end before a commit that was being written.
 func TestSecondMirrorJoinsOnlyBetweenTheCommitsOfTheFirst(t *testing.T) {
 	r := newRestarts(t, durableMirror("packed"))

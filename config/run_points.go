@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/consistent"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
@@ -37,7 +38,7 @@ func (o *Opened) trackOnlyMirror(ctx context.Context) error {
 	for name, m := range o.Mirrors {
 		start := func() { o.startTracker(points.Point{name: m.Status().LastTID}) }
 		if err := health.Of(m).(points.Pauser).BetweenCommits(ctx, start); err != nil {
-			return fmt.Errorf("wait for the commit in progress in storage %s: %w", name, err)
+			return &opening.StorageError{Name: name, Err: fmt.Errorf("wait for the commit in progress: %w", err)}
 		}
 	}
 	return nil

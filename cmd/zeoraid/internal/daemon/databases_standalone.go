@@ -6,6 +6,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
@@ -72,7 +73,7 @@ func (s *standalone) addDatabases(ctx context.Context, file *config.Config, name
 		joined = true
 		if err := s.serveAdded(serving, apart, file, names); err != nil {
 			s.removeDatabases(serving, s.current.Load(), names)
-			return notAdded(err)
+			return notJoined(err, names)
 		}
 		return nil
 	})
@@ -80,6 +81,14 @@ func (s *standalone) addDatabases(ctx context.Context, file *config.Config, name
 		return errors.Join(err, apart.Close())
 	}
 	return err
+}
+
+// notJoined is [notAdded] for mirrors that have opened. If a served storage is the cause, their sections are correct.
+func notJoined(err error, added []string) error {
+	if cause, ok := errors.AsType[*opening.StorageError](err); ok && !slices.Contains(added, cause.Name) {
+		return refuseReload("no database was added: %v; repeat the reload when that storage accepts commits again", err)
+	}
+	return notAdded(err)
 }
 
 // openAdded opens the mirrors of file that are not served, with the checks of a start.
