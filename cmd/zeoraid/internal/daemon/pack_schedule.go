@@ -36,11 +36,13 @@ func warnOfOtherSchedules(m *raidstorage.Mirror, name string, leader cluster.Hos
 
 const hintSameFile = "install the same configuration file on all hosts and run zeoraid reload; restart a host that is still listed"
 
-// differingHosts names the hosts that may lead and whose setting is not the leader's, or returns "".
+// differingHosts names the hosts that may lead and whose setting is not the leader's, or returns "". A host with other
+// mirrors may not lead (rule H13), and every standby has those for a moment when a reload adds a database.
 func differingHosts(leader cluster.Host, hosts map[string]cluster.Host, setting func(cluster.Host) string) string {
 	var names []string
 	for _, h := range hosts {
-		if leader.Name != "" && !h.NeverLeads && setting(h) != setting(leader) {
+		mayLead := !h.NeverLeads && h.SameConfig(leader)
+		if leader.Name != "" && mayLead && setting(h) != setting(leader) {
 			names = append(names, "host "+h.Name)
 		}
 	}
