@@ -192,6 +192,29 @@ func TestDatabasesChangeUnderAnAgreedConfigurationWithAnAbsentHost(t *testing.T)
 	c.bystanders[1].wantUndisturbed()
 }
 
+func TestHostThatNeverLeadsNeedsNoBackupOfAnAddedDatabase(t *testing.T) {
+	c, archive := &hostedCluster{shopSite: newShopSite(t, 176)}, t.TempDir()
+	runExpecting(t, exitClean, "created", "backup", "init", archive)
+	c.base = strings.Replace(c.base, "<host two>", "<host two>\nnever-lead true", 1)
+	writeText(t, c.conf, c.base)
+	c.startOne()
+	c.two = c.start("two", func(o *daemon.Options) {
+		load := o.Load
+		o.Load = func() (*config.Config, error) {
+			file, err := load()
+			if err == nil {
+				file.Storages[0].Kind.(*config.Mirror).Backups = nil
+			}
+			return file, err
+		}
+	})
+	c.one.awaitLine("zeoraid: ready")
+	c.awaitStatus("one", "optimal")
+	c.installShop("<backup offsite>\nurl " + archive + "\n</backup>")
+	c.reload("one", exitClean, "add storage shop")
+	c.awaitShop("two", true)
+}
+
 func TestClusterRefusesADatabaseAndStillFailsOver(t *testing.T) {
 	c := newHostedCluster(t, 146)
 	c.installShop("")

@@ -40,9 +40,11 @@ const (
 
 // proposal is the content of askDatabases. Hosts exchange it, so it may only gain fields.
 type proposal struct {
-	// File is the fileDigest that the host's file must have. With Export, the host exports its added backends.
-	File   string `json:"file,omitempty"`
-	Export bool   `json:"export,omitempty"`
+	// File is the fileDigest that the host's file must have. A host that never leads runs no backups or packs, and
+	// needs only the sortedDigest in Mirrors. With Export, the host exports its added backends.
+	File    string `json:"file,omitempty"`
+	Mirrors string `json:"mirrors,omitempty"`
+	Export  bool   `json:"export,omitempty"`
 	// Withdraw names the mirrors that will not be added after all. It replaces the other fields.
 	Withdraw []string `json:"withdraw,omitempty"`
 }
@@ -77,7 +79,8 @@ func (c *changer) changeDatabases(ctx context.Context, file *config.Config, dryR
 	if err := c.checkNextTerm(ctx, change); err != nil {
 		return lines, err
 	}
-	err = c.propose(ctx, proposal{File: fileDigest(cfg), Export: !dryRun}, onlyStorages(cfg, change.added))
+	p := proposal{File: fileDigest(cfg), Mirrors: sortedDigest(cfg), Export: !dryRun}
+	err = c.propose(ctx, p, onlyStorages(cfg, change.added))
 	if dryRun {
 		return lines, err
 	}
@@ -158,7 +161,11 @@ func (h *host) prepareFor(ctx context.Context, p proposal) error {
 		h.withdrawLocked(unused)
 		return h.exports.awaitClosedLocked(ctx, unused)
 	}
-	file, err := h.loadDatabases(func(cfg *config.Config) bool { return fileDigest(cfg) == p.File })
+	digest, want := fileDigest, p.File
+	if h.runner.Me().NeverLeads {
+		digest, want = sortedDigest, p.Mirrors
+	}
+	file, err := h.loadDatabases(func(cfg *config.Config) bool { return digest(cfg) == want })
 	if err != nil || !p.Export {
 		return err
 	}
