@@ -276,9 +276,30 @@ func TestStandbyFollowsALeaderThatWasLostInTheNextTerm(t *testing.T) {
 	wantRootOf(t, c.ports["two zeo"], "shop", "imported")
 }
 
+// addWitness adds and starts host three, which has no backend and never leads.
+func (c *hostedCluster) addWitness(ip string) {
+	var listeners []net.Listener
+	for _, what := range []string{"zeo", "admin", "members"} {
+		l, err := net.Listen("tcp", ip+":0")
+		c.must(err)
+		listeners = append(listeners, l)
+		c.ports["three "+what] = l.Addr().String()
+	}
+	for _, l := range listeners {
+		c.must(l.Close())
+	}
+	section := "<host three>\naddress " + c.ports["three members"] + "\nnever-lead true\n</host>\n"
+	c.base = strings.Replace(c.base, "</cluster>", section+"</cluster>", 1)
+	writeText(c.t, c.conf, c.base)
+	c.reload("one", exitClean, "add host three")
+	c.two.awaitLog("following the agreed configuration")
+	c.start("three", func(*daemon.Options) {}).awaitLog("serving clients through the leader")
+}
+
 // Host one no longer exports the backend that host two needs, and cannot lead with its new file.
 func TestRemovalCompletesIfTheLeaderRestartsInsteadOfTheReload(t *testing.T) {
 	c := newHostedCluster(t, 155)
+	c.addWitness("127.44.0.155")
 	c.installShop("start-quorum 2")
 	c.reload("one", exitClean, "add storage shop")
 	c.awaitShop("two", true)
