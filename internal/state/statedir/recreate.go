@@ -249,7 +249,7 @@ func (d *Dir) lockAgain() error {
 		return err
 	}
 	if _, err := os.Stat(d.path); errors.Is(err, fs.ErrNotExist) {
-		if err := makeDir(m.origin.Dir, m.dirMode); err != nil { // the path may be a link to it
+		if err := MakeDir(m.origin.Dir, m.dirMode); err != nil { // the path may be a link to it
 			return err
 		}
 	}

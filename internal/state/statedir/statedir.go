@@ -47,7 +47,7 @@ func Open(dir string) (*Dir, error) {
 	if dir == "" {
 		return nil, &storage.InvalidError{Op: "open state directory", Reason: "the path is empty"}
 	}
-	if err := makeDir(dir, 0o700); err != nil {
+	if err := MakeDir(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}
 	lock, err := lockDir(dir, 0o600)
@@ -108,15 +108,15 @@ func holderOf(lock *os.File) string {
 	return fmt.Sprintf(": held by process %d; stop that server or give this one its own directories; to identify the process, run: ps -fp %[1]d", pid)
 }
 
-// makeDir durably creates dir and its missing parents. If a crash lost the state directory, the
+// MakeDir durably creates dir and its missing parents. If a crash lost the state directory, the
 // next start would be a first start.
-func makeDir(dir string, mode fs.FileMode) error {
+func MakeDir(dir string, mode fs.FileMode) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
 	}
 	parent := filepath.Dir(filepath.Clean(dir))
 	if parent != dir {
-		if err := makeDir(parent, mode); err != nil {
+		if err := MakeDir(parent, mode); err != nil {
 			return err
 		}
 	}

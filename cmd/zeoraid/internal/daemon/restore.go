@@ -34,6 +34,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -164,9 +165,8 @@ func (r *restorer) rememberRefusal(err error) error {
 	if r.local.UseUmask {
 		mode = 0o777
 	}
-	dir, marker := filepath.Clean(r.local.StateDir), r.refusedMarker()
-	err = errors.Join(err, os.MkdirAll(dir, mode), osfile.SyncParent(dir))
-	return errors.Join(err, os.WriteFile(marker, nil, 0o600), osfile.SyncParent(marker))
+	marker := r.refusedMarker()
+	return errors.Join(err, statedir.MakeDir(r.local.StateDir, mode), os.WriteFile(marker, nil, 0o600), osfile.SyncParent(marker))
 }
 
 func (r *restorer) withdraw(ctx context.Context) {

@@ -16,7 +16,7 @@ import (
 func TestRefusalOfARestoreIsDurable(t *testing.T) {
 	fsynctest.Run(t, func(disk *fsynctest.Disk) {
 		dir := t.TempDir()
-		r := &restorer{inventory: &inventory{local: &config.Mirror{StateDir: filepath.Join(dir, "state")}}}
+		r := &restorer{inventory: &inventory{local: &config.Mirror{StateDir: filepath.Join(dir, "var", "state")}}}
 		disk.Watch(dir)
 		if err := r.rememberRefusal(archive.ErrForeign); !errors.Is(err, archive.ErrForeign) {
 			t.Fatal(err)
