@@ -42,7 +42,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		Membership: m.membership().stored(),
 		Backends:   make(map[string]string),
 		why:        cause.Error(),
-		cause:      st.withConfigError(cause),
+		cause:      st.withConfigError(cause, (*backend).namedInSync),
 	}
 	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
@@ -233,12 +233,14 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 
 // refuseFirst returns the error for a refused first start, when there is no record.
 func (st *startup) refuseFirst(ctx context.Context, why string, cause error) error {
-	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string), why: why, cause: st.withConfigError(cause)}
+	all := func(*backend) bool { return true }
+	cause = st.withConfigError(cause, all)
+	e := &StartError{Membership: st.m.membership().stored(), Backends: make(map[string]string), why: why, cause: cause}
 	held, copies := st.describeAll(ctx)
 	for _, b := range st.m.full() {
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())
 	}
-	if e.Hint = st.slowHint(func(*backend) bool { return true }); e.Hint == "" && len(copies) > 0 {
+	if e.Hint = st.slowHint(all); e.Hint == "" && len(copies) > 0 {
 		e.Forcible = true
 		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
@@ -250,18 +252,18 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 	if slices.ContainsFunc(st.m.backends, (*backend).isMismatched) {
 		e.Hint = mismatchHint + "\n" + e.Hint
 	}
-	e.Hint = strings.TrimSpace(st.salvageHint(func(*backend) bool { return true }) + "\n" + e.Hint)
+	e.Hint = strings.TrimSpace(st.salvageHint(all) + "\n" + e.Hint)
 	return e
 }
 
 // withConfigError adds to cause, which may be nil, the error of a backend whose file another process has open, or
-// that does not fit its codec. A program can then tell these from an outage.
-func (st *startup) withConfigError(cause error) error {
+// of one that matters and does not fit its codec. A program can then tell these from an outage.
+func (st *startup) withConfigError(cause error, matters func(*backend) bool) error {
 	for _, b := range st.m.full() {
 		if locked, ok := errors.AsType[lockedFile](b.snapshot().cause); ok {
 			return errors.Join(cause, locked)
 		}
-		if invalid, ok := errors.AsType[*InvalidError](b.snapshot().cause); ok && b.isMismatched() {
+		if invalid, ok := errors.AsType[*InvalidError](b.snapshot().cause); ok && matters(b) && b.isMismatched() {
 			return errors.Join(cause, invalid)
 		}
 	}

@@ -115,6 +115,35 @@ func TestWrongKeyHasItsOwnHint(t *testing.T) {
 	}
 }
 
+// A program that gave up here would miss the end of the outage, which is all that the mirror needs.
+func TestOutageBesideABackendThatStaysOutIsNoWrongKey(t *testing.T) {
+	t.Parallel()
+	dirs := []string{t.TempDir(), t.TempDir()}
+	cfg := raidstorage.Config{StateDir: t.TempDir()}
+	for _, dir := range dirs {
+		cfg.Backends = append(cfg.Backends, raidstorage.WithCodec(fileIn(dir), xor(1)))
+	}
+	m := start(t, cfg)
+	storagetest.Commit(t, m, map[storage.OID]string{2: "two"})
+	must(t, m.Close())
+	cfg.Backends[0] = raidstorage.WithCodec(fileIn(dirs[0]), xor(2))
+	must(t, start(t, cfg).Close())
+
+	working := cfg.Backends[1].Open
+	cfg.Backends[1].Open = func(ctx context.Context) (storage.Storage, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	cfg.Timeouts.Open = time.Second
+	_, err := raidstorage.Open(t.Context(), cfg)
+	wantError(t, err, "another codec or key")
+	if errtype.Is[*storage.InvalidError](err) {
+		t.Errorf("a program takes this outage for a wrong key: %v", err)
+	}
+	cfg.Backends[1].Open = working
+	wantRecord(t, start(t, cfg), 2, "two")
+}
+
 // pythonLike stands for Python's server: it packs, but takes neither a list of garbage nor a decoder.
 type pythonLike struct {
 	storage.Storage
