@@ -135,6 +135,20 @@ func TestMirrorWhoseServersAllKeepTheirGarbageIsPackedWithGC(t *testing.T) {
 	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}), nil)
 }
 
+func TestAsynchronousServerThatKeepsItsGarbageStopsNoCollection(t *testing.T) {
+	t.Parallel()
+	offsite, _ := serverWithoutGC(t, "offsite")
+	offsite.Role = storage.RoleAsync
+	cfg := filesAt(t.TempDir(), "Data.fs")
+	cfg.Backends = append(cfg.Backends, offsite)
+	m := mirrorfixture.Open(t, cfg)
+	commitGarbage(t, m)
+	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}), nil)
+	if _, err := m.LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
+		t.Error("the mirror has kept its garbage")
+	}
+}
+
 func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
 	t.Parallel()
 	remote, _ := serverWithoutGC(t, "remote")
