@@ -149,6 +149,21 @@ func TestAsynchronousServerThatKeepsItsGarbageStopsNoCollection(t *testing.T) {
 	}
 }
 
+// The servers keep their garbage because another database may refer to it.
+func TestAsynchronousBackendIsNotTheOnlyOneThatCollects(t *testing.T) {
+	t.Parallel()
+	remote, _ := serverWithoutGC(t, "remote")
+	cfg := filesAt(t.TempDir(), "Data.fs")
+	cfg.Backends[0].Role = storage.RoleAsync
+	cfg.Backends = append(cfg.Backends[:1], remote)
+	m := mirrorfixture.Open(t, cfg)
+	commitGarbage(t, m)
+	err := m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
+	if err == nil || !strings.Contains(err.Error(), "backend remote cannot collect garbage") {
+		t.Errorf("Pack returned %v", err)
+	}
+}
+
 func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
 	t.Parallel()
 	remote, _ := serverWithoutGC(t, "remote")
