@@ -279,11 +279,12 @@ func (h *host) followDatabases(ctx context.Context) {
 
 // removalByRestarts returns this host's file if it only removes mirrors, and all other running hosts have restarted with
 // it. They no longer export those mirrors, and cannot lead with their digest, so no host would serve. Otherwise it returns nil.
-// A witness does not count, because it neither exports nor leads, and follows the next leader.
+// A witness with the old file does not count, because it neither exports nor leads, and follows the next leader.
 func (h *host) removalByRestarts() *config.Config {
+	own := sortedDigest(h.cfg.Load())
 	others := slices.DeleteFunc(slices.Clone(h.runner.Status().Hosts), func(v cluster.Host) bool {
-		isWitness := v.NeverLeads && len(v.Lends) == 0
-		return v.Name == h.name || isWitness
+		isOldWitness := v.NeverLeads && len(v.Lends) == 0 && v.SortedConfig == own
+		return v.Name == h.name || isOldWitness
 	})
 	allHave := func(cfg *config.Config) bool {
 		digest := sortedDigest(cfg)
