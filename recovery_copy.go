@@ -54,7 +54,7 @@ const (
 // resyncStalled is the hint for an abandoned copy.
 const resyncStalled = "the resync makes no progress"
 
-// unknownBacklog tells the throttle that the number of transactions left to copy is not known.
+// unknownBacklog is passed to the throttle if the number of transactions left to copy is unknown.
 const unknownBacklog = -1
 
 // catchUp copies the log up to its current end, and returns the number of transactions.

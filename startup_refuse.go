@@ -257,7 +257,7 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 }
 
 // withConfigError adds to cause, which may be nil, the error of a backend whose file another process has open, or
-// of one that matters and does not fit its codec. A program can then tell these from an outage.
+// of one that matters and does not fit its codec. A program can then distinguish these errors from an outage.
 func (st *startup) withConfigError(cause error, matters func(*backend) bool) error {
 	for _, b := range st.m.full() {
 		if locked, ok := errors.AsType[lockedFile](b.snapshot().cause); ok {

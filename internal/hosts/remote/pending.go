@@ -30,8 +30,8 @@ func newPendingHandshakes(limit int) *pendingHandshakes {
 	return &pendingHandshakes{limit: limit, freed: make(chan struct{}, 1)}
 }
 
-// begin waits until there is room for a handshake, and returns the function that ends it. It returns nil if there is no
-// room and most of the handshakes have stalled, or if ctx is done.
+// begin waits until there is a free handshake slot, and returns the function that ends it. It returns nil if there is no
+// free slot and most of the handshakes have stalled, or if ctx is done.
 func (p *pendingHandshakes) begin(ctx context.Context) (end func()) {
 	for {
 		end, wait := p.tryBegin()

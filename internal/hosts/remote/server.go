@@ -142,7 +142,7 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// admit starts to serve a connection as soon as there is room for its handshake, or refuses it.
+// admit starts to serve a connection as soon as a handshake slot is free, or refuses it.
 func (s *Server) admit(nc net.Conn) {
 	received := s.handshakes.begin(s.ctx)
 	s.mu.Lock()

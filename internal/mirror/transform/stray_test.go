@@ -110,7 +110,7 @@ func TestWrongKeyHasItsOwnHint(t *testing.T) {
 		_, err := raidstorage.Open(t.Context(), cfg)
 		wantError(t, err, "with the codec and the key that it was filled with")
 		if !errtype.Is[*storage.InvalidError](err) {
-			t.Errorf("a program cannot tell this error from an outage: %v", err)
+			t.Errorf("a program cannot distinguish this error from an outage: %v", err)
 		}
 	}
 }

@@ -126,7 +126,7 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	return c, nil
 }
 
-// join opens a further connection to the leader of the feed, as soon as the semaphore joining has room.
+// join opens a further connection to the leader of the feed, as soon as the semaphore joining has a free slot.
 func (l *link) join(ctx context.Context, joining chan struct{}) (*connection, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

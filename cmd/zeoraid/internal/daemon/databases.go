@@ -133,7 +133,7 @@ func (d *daemon) withDisks(ctx context.Context) context.Context {
 	return openargs.With(ctx, func(a *openargs.Args) { a.Disks = d.disks })
 }
 
-// awaitBackends waits until missing finds no backend in the opened mirrors. It gives up on one that is not being resynced.
+// awaitBackends waits until missing finds no backend in the opened mirrors. It fails if such a backend is not being resynced.
 func awaitBackends(ctx context.Context, opened *config.Opened, missing func(raidstorage.BackendStatus) bool) error {
 	for _, name := range slices.Sorted(maps.Keys(opened.Storages)) {
 		if err := awaitBackendsOf(ctx, opened.Storages[name].(*raidstorage.Mirror), missing); err != nil {

@@ -1,6 +1,6 @@
 package daemon
 
-// A standalone server opens and closes single databases beside the others. Nothing but the file records which it
+// A standalone server opens and closes single databases while it serves the others. Nothing but the file records which it
 // serves, so a crash at any step leaves those of the file.
 
 import (

@@ -154,7 +154,7 @@ func (p *peers) ask(ctx context.Context, address, kind string) (answer, error) {
 	return p.put(ctx, address, question{Kind: kind})
 }
 
-// put is ask for a question with a content.
+// put is like ask, but sends a question with a payload.
 func (p *peers) put(ctx context.Context, address string, q question) (answer, error) {
 	a, nc, err := p.open(ctx, address, q)
 	if err == nil {
