@@ -43,11 +43,10 @@ type Backend struct {
 	// mirror rejects such a backend at once, whereas it retries after an error from Open.
 	Err error
 
-	backendTraits
+	// NoPackGC declares that the storage accepts a pack with GC, but keeps its garbage. A mirror must
+	// know that even while the backend is down. zeoclient.Backend sets it from its options.
+	NoPackGC bool
 }
-
-// backendTraits is embedded under this name to keep the field unexported.
-type backendTraits = opening.Traits
 
 // MustExist reports, given the context passed to [Backend.Open], whether the storage must
 // already exist because the membership record lists the backend as in sync. In that case

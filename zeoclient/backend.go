@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +30,12 @@ func Backend(name string, opts Options) storage.Backend {
 		}
 		return s, nil
 	}
-	b := storage.Backend{Name: name, Open: open, Identity: "storage " + served + " at " + servers, Place: place, Err: opts.Validate()}
-	opening.SetNoGC(&b, opts.NoPackGC)
-	return b
+	return storage.Backend{
+		Name:     name,
+		Open:     open,
+		Identity: "storage " + served + " at " + servers,
+		Place:    place,
+		Err:      opts.Validate(),
+		NoPackGC: opts.NoPackGC,
+	}
 }
