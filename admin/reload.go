@@ -29,21 +29,21 @@ func (q *request) reload(done string) {
 		return
 	}
 	// Only the request can wait for the next term, because this term waits for its jobs.
-	whole := &job{key: j.key, started: j.started, progress: j.progress, done: make(chan struct{})}
+	reloadAndWait := &job{key: j.key, started: j.started, progress: j.progress, done: make(chan struct{})}
 	defer background.Go(q.ctx, func(ctx context.Context) {
 		select {
 		case <-j.done:
 		case <-ctx.Done():
 			return
 		}
-		whole.difference, whole.err = j.difference, j.err
+		reloadAndWait.difference, reloadAndWait.err = j.difference, j.err
 		if pending != nil {
-			whole.publish(Message{Type: TypeProgress, Text: "waiting for the next term"})
-			whole.err = pending.Await(ctx)
+			reloadAndWait.publish(Message{Type: TypeProgress, Text: "waiting for the next term"})
+			reloadAndWait.err = pending.Await(ctx)
 		}
-		close(whole.done)
+		close(reloadAndWait.done)
 	})()
-	q.stream(whole, nil, nil, done)
+	q.stream(reloadAndWait, nil, nil, done)
 }
 
 // runReload runs [Config.Reload] as the job j. A database that it adds may take hours to index or copy, so

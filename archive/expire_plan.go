@@ -51,7 +51,7 @@ func (sv *survey) keepRulesFor(anchor *base) keepRules {
 	for _, p := range k.current.log {
 		k.afterAnchor[p.segment.Key] = p.through > anchor.Through.tid()
 	}
-	kept, undecided := make(map[*history]bool), sv.undecided(k.current)
+	kept, undecided := make(map[*history]bool), sv.undecidedTimelines(k.current)
 	for r, h := range sv.of {
 		if h == k.current || kept[h] {
 			continue

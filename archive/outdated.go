@@ -132,13 +132,13 @@ func (s *session) blocks(ctx context.Context, sv *survey, lost *history) (bool, 
 // restart or failover would end the block.
 func (s *session) hasForked(ctx context.Context, sv *survey, own, lost *history) (bool, error) {
 	hasData := len(own.bases)+len(own.log) > 0
-	if own == lost || !hasData || sv.isNamed(lost, own.head.Blocking) {
+	if own == lost || !hasData || sv.containsAnyRun(lost, own.head.Blocking) {
 		return false, nil
 	}
 	if lacks, err := s.a.lacks(ctx, lost, own.head.last); err != nil || !lacks {
 		return false, err
 	}
-	return s.holds(ctx, own)
+	return s.sourceHasLastTxn(ctx, own)
 }
 
 // lacks reports whether h has certainly never had the transaction tid.

@@ -62,7 +62,7 @@ func (a *Archive) Timelines(ctx context.Context) ([]Timeline, error) {
 		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
 	}
 	var all []Timeline
-	undecided := s.undecided(nil)
+	undecided := s.undecidedTimelines(nil)
 	for _, h := range s.timelines {
 		t := Timeline{Run: h.head.id, Source: h.head.Source, Host: h.head.Host, Started: h.runs[0].Started, Last: h.head.last,
 			Ranges: h.ranges(), Bases: len(h.bases), Verified: h.verified(), Undecided: slices.Contains(undecided, h)}

@@ -19,8 +19,8 @@ import (
 // isDecision reports whether r is an operator's adoption, which gives up the timelines before it.
 func (r *run) isDecision() bool { return r.Adopt && !r.Claimed }
 
-// listed returns the newest list of undecided runs. The runs of earlier releases have none, and change nothing.
-func (c *catalog) listed() []string {
+// undecidedRunIDs returns the newest list of undecided runs. The runs of earlier releases have none, and change nothing.
+func (c *catalog) undecidedRunIDs() []string {
 	for _, r := range slices.Backward(c.runs) {
 		if r.isDecision() || r.Undecided != nil {
 			return r.Undecided
@@ -29,16 +29,16 @@ func (c *catalog) listed() []string {
 	return nil
 }
 
-// undecided returns the listed timelines other than own, the most recently started first.
-func (sv *survey) undecided(own *history) []*history {
-	listed := sv.listed()
+// undecidedTimelines returns the listed timelines other than own, the most recently started first.
+func (sv *survey) undecidedTimelines(own *history) []*history {
+	ids := sv.undecidedRunIDs()
 	return slices.DeleteFunc(slices.Clone(sv.timelines), func(h *history) bool {
-		return h == own || !sv.isNamed(h, listed)
+		return h == own || !sv.containsAnyRun(h, ids)
 	})
 }
 
-// isNamed reports whether one of the runs with the given ids belongs to h.
-func (sv *survey) isNamed(h *history, ids []string) bool {
+// containsAnyRun reports whether one of the runs with the given ids belongs to h.
+func (sv *survey) containsAnyRun(h *history, ids []string) bool {
 	return slices.ContainsFunc(ids, func(id string) bool { return sv.of[sv.byID[id]] == h })
 }
 
@@ -53,15 +53,15 @@ func (sv *survey) latest() []*history {
 
 // findUndecided returns the timelines that a new run lists. The run continues parent, unless that is nil.
 func (s *session) findUndecided(ctx context.Context, sv *survey, parent *history) (all []*history, err error) {
-	listed := sv.undecided(nil)
+	listed := sv.undecidedTimelines(nil)
 	for _, h := range sv.timelines {
-		known := slices.Contains(listed, h)
-		if h == parent || !known && !slices.Contains(sv.latest(), h) {
+		alreadyListed := slices.Contains(listed, h)
+		if h == parent || !alreadyListed && !slices.Contains(sv.latest(), h) {
 			continue
 		}
 		// Once a timeline is listed, a later pack or forced start says nothing about it.
-		settled, err := s.holds(ctx, h)
-		if err == nil && !settled && !known {
+		settled, err := s.sourceHasLastTxn(ctx, h)
+		if err == nil && !settled && !alreadyListed {
 			settled, err = s.isExplained(ctx, sv, h)
 		}
 		if err != nil {
@@ -74,8 +74,8 @@ func (s *session) findUndecided(ctx context.Context, sv *survey, parent *history
 	return all, nil
 }
 
-// holds reports whether the source has the last transaction of h. After damage, its tid must suffice.
-func (s *session) holds(ctx context.Context, h *history) (bool, error) {
+// sourceHasLastTxn reports whether the source has the last transaction of h. After damage, its tid must suffice.
+func (s *session) sourceHasLastTxn(ctx context.Context, h *history) (bool, error) {
 	ok, err := s.hasEnd(ctx, h)
 	if !isLost(err) {
 		return ok, err
@@ -124,9 +124,9 @@ func forcedAfter(ctx context.Context, s storage.Storage, tid storage.TID) (bool,
 	return false, nil
 }
 
-// list records the undecided timelines in r. An empty list is stored only to end an earlier one.
-func (r *run) list(sv *survey, undecided []*history) {
-	if len(sv.listed()) > 0 {
+// setUndecided records the undecided timelines in r. An empty list is stored only to end an earlier one.
+func (r *run) setUndecided(sv *survey, undecided []*history) {
+	if len(sv.undecidedRunIDs()) > 0 {
 		r.Undecided = []string{}
 	}
 	for _, h := range undecided {
@@ -134,8 +134,8 @@ func (r *run) list(sv *survey, undecided []*history) {
 	}
 }
 
-// wentBack raises or clears [AlertWentBack].
-func (st *state) wentBack(undecided []*history) {
+// updateWentBackAlert raises or clears [AlertWentBack].
+func (st *state) updateWentBackAlert(undecided []*history) {
 	run, alert := describeLoss(undecided)
 	st.update(func(st *state) { st.undecided, st.UndecidedRun = alert, run })
 }

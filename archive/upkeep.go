@@ -218,7 +218,7 @@ func (s *session) survey(ctx context.Context) (sv *survey, err error) {
 	}
 	s.upkeep.hasBase = len(h.bases) > 0
 	s.state.describe(h)
-	s.state.wentBack(sv.undecided(sv.of[sv.byID[s.run.id]]))
+	s.state.updateWentBackAlert(sv.undecidedTimelines(sv.of[sv.byID[s.run.id]]))
 	clones := s.clones(sv)
 	s.state.update(func(st *state) { st.clones = clones })
 	return sv, nil

@@ -22,7 +22,7 @@ func (b *builder) createDir(s *section, v *FileStorage) bool {
 		return false
 	}
 	s.boolean("create-dir", &v.CreateDir)
-	return v.CreateDir && !pathExists(b.enclosing.createdMarker(b.current.Name))
+	return v.CreateDir && !mayExist(b.enclosing.createdMarker(b.current.Name))
 }
 
 func (m *Mirror) createdMarker(backend string) string {
@@ -31,7 +31,7 @@ func (m *Mirror) createdMarker(backend string) string {
 
 // dirToCreate returns the directory that the next start creates for a local backend, or "".
 func (m *Mirror) dirToCreate(backend Storage) string {
-	if f, ok := backend.Kind.(*FileStorage); ok && f.CreateDir && !pathExists(m.createdMarker(backend.Name)) {
+	if f, ok := backend.Kind.(*FileStorage); ok && f.CreateDir && !mayExist(m.createdMarker(backend.Name)) {
 		return filepath.Dir(f.Path)
 	}
 	return ""

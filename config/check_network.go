@@ -49,7 +49,7 @@ func (c checker) addresses() {
 		c.unappliedMoves()
 	}
 	for _, path := range c.watch.Server.Sockets {
-		if !pathExists(path) {
+		if !mayExist(path) {
 			c.risk(Pos{}, fmt.Errorf("the socket %s was removed, so no client can connect to it; restart the server", quote(path)))
 		}
 	}

@@ -70,7 +70,7 @@ func (c checker) stateDirs() {
 func (c *Config) checkOwnStateDir(m *Mirror) error {
 	n := c.readNote(m.StateDir)
 	sharesBackend := slices.ContainsFunc(m.identities(m.StateDir), func(id string) bool { return slices.Contains(n.Backends, id) })
-	if sharesBackend || n.Config == "" || n.Config == absoluteOrEmpty(c.Path) || !pathExists(n.Config) {
+	if sharesBackend || n.Config == "" || n.Config == absoluteOrEmpty(c.Path) || !mayExist(n.Config) {
 		return nil
 	}
 	return fmt.Errorf("%s belongs to mirror %s of %s, which has other backends; give this mirror a directory of its own",

@@ -263,7 +263,7 @@ func pathAdvice(path string) string {
 func splitMissing(path string) (dir, missing string) {
 	end := 0
 	for element := range strings.SplitAfterSeq(path, "/") {
-		if !pathExists(path[:end+len(element)]) {
+		if !mayExist(path[:end+len(element)]) {
 			break
 		}
 		end += len(element)

@@ -57,7 +57,7 @@ type Generated struct {
 // the saved file.
 func Generate(s Setup) (*Generated, error) {
 	g := &generator{Setup: s, out: Generated{Dirs: make(map[string][]string)}, dir: filepath.Dir(absolute(s.Path)), old: &node{}}
-	if root, part := buildoutPart(s.Path); part != "" && pathExists(filepath.Join(root, ".installed.cfg")) {
+	if root, part := buildoutPart(s.Path); part != "" && mayExist(filepath.Join(root, ".installed.cfg")) {
 		return nil, fmt.Errorf("%s is in a directory that buildout deletes; choose one outside parts", quote(s.Path))
 	}
 	if err := errors.Join(g.parseHosts(), g.readSource()); err != nil {
@@ -158,10 +158,10 @@ func (g *generator) findNeighbors() {
 func (g *generator) stateDir(name string) string {
 	base := url.PathEscape(name) + "-state"
 	dir := filepath.Join(g.dir, base)
-	if g.neighbors["state "+dir] != "" && !pathExists(dir) && !g.embedded() {
+	if g.neighbors["state "+dir] != "" && !mayExist(dir) && !g.embedded() {
 		dir = filepath.Join(g.dir, strings.TrimSuffix(filepath.Base(g.Path), ".conf")+"-"+base)
 	}
-	if pathExists(dir) {
+	if mayExist(dir) {
 		g.fail(fmt.Errorf("%s exists, and may belong to another mirror; save the configuration in another directory", quote(dir)))
 	}
 	return dir
@@ -255,7 +255,7 @@ func (g *generator) mirror(name string, first *FileStorage) {
 			f.BlobDir = filepath.Join(dir, "blobs")
 		}
 		// Its transactions could win over those of the real database. In a cluster, it may be that database.
-		if pathExists(f.Path) && (first == nil || len(g.Hosts) == 0) {
+		if mayExist(f.Path) && (first == nil || len(g.Hosts) == 0) {
 			g.fail(fmt.Errorf("%s exists; new backends must be empty, and an existing database is taken from its server's configuration file", quote(f.Path)))
 		}
 		// Another configuration for the same database is an alternative to this one, and does not run beside it.

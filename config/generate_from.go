@@ -28,7 +28,7 @@ func (g *generator) readSource() error {
 	g.old, g.files = root, make(map[Pos]Storage)
 	for _, v := range b.config.Storages {
 		if f, ok := v.Kind.(*FileStorage); ok && !f.ReadOnly {
-			if !pathExists(f.Path) { // the mirror would serve an empty database
+			if !mayExist(f.Path) { // the mirror would serve an empty database
 				return &Error{Faults: []Fault{{Pos: v.Pos, Message: "the database " + quote(absolute(f.Path)) + " does not exist",
 					Hint: "mount its disk, and run this command in the working directory of its server"}}}
 			}

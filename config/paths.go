@@ -8,6 +8,6 @@ import (
 // absolute does not resolve symbolic links; the input limits stop an %include cycle through one.
 func absolute(path string) string { return osfile.Absolute(path) }
 
-func pathExists(path string) bool { return osfile.MayExist(path) }
+func mayExist(path string) bool { return osfile.MayExist(path) }
 
 func hasRecord(dir string) bool { return statedir.HasRecord(dir) }

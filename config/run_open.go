@@ -240,7 +240,7 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.St
 			}
 		}
 	}
-	if dir := filepath.Dir(f.Path); !pathExists(dir) { // filestorage would report a missing lock file instead
+	if dir := filepath.Dir(f.Path); !mayExist(dir) { // filestorage would report a missing lock file instead
 		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
 	s, err := filestorage.Backend("", f.Path, filestorage.Options{
@@ -269,7 +269,7 @@ func (f *FileStorage) explainPermission(err error) error {
 		owner = plaintext.Typed(u.Username) + ":"
 	}
 	dir := plaintext.Typed(filepath.Dir(f.Path))
-	if !pathExists(f.Path) { // an unmounted mount point must remain root's
+	if !mayExist(f.Path) { // an unmounted mount point must remain root's
 		return fmt.Errorf("%w; mount its disk. If the disk is new and already mounted, the directory must belong to the server's user; as root, run: chown %s %s", err, owner, dir)
 	}
 	files := plaintext.Typed(f.Path) + "*"

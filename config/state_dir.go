@@ -56,9 +56,9 @@ const (
 // which the service cannot write. It keeps its directory if it later drops the member or the cluster.
 func (b *builder) defaultStateDir(s *section, scope, name string) string {
 	beside := stateDirBeside(scope, name)
-	if filepath.Dir(absolute(scope)) == serviceConfigDir && !pathExists(beside) {
+	if filepath.Dir(absolute(scope)) == serviceConfigDir && !mayExist(beside) {
 		moved := filepath.Join(serviceStateDir, name+"-state")
-		if c := b.config.Cluster; c != nil && c.Embedded() || pathExists(filepath.Join(moved, "etcd.lock")) {
+		if c := b.config.Cluster; c != nil && c.Embedded() || mayExist(filepath.Join(moved, "etcd.lock")) {
 			return moved
 		}
 	}
@@ -76,7 +76,7 @@ func (b *builder) defaultStateDir(s *section, scope, name string) string {
 		b.warnings.add(s.pos, fmt.Sprintf("state-dir: the membership record is in %s, which buildout deletes; when all backends are in sync, stop the server, delete that directory and restart: a new record is then created in %s",
 			quote(beside), quote(persistent)), "")
 		return beside
-	case there || pathExists(filepath.Join(root, ".installed.cfg")): // this file marks a buildout root
+	case there || mayExist(filepath.Join(root, ".installed.cfg")): // this file marks a buildout root
 		return persistent
 	}
 	return beside
@@ -111,7 +111,7 @@ func (m *Mirror) Away() (paths []string) {
 	for _, v := range m.Members {
 		f, isFile := v.Kind.(*FileStorage)
 		isRecorded := isFile && err == nil && record.Identities[v.Name] == identity(v, m.StateDir)
-		if isRecorded && !pathExists(f.Path) && !mounts.IsPoint(filepath.Dir(f.Path)) {
+		if isRecorded && !mayExist(f.Path) && !mounts.IsPoint(filepath.Dir(f.Path)) {
 			paths = append(paths, f.Path)
 		}
 	}

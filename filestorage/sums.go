@@ -40,13 +40,13 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 	}
 	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
 	s.openedWithoutSums.Store(size > datafs.MagicLen && !exists(s.path+indexsaver.SumsSuffix))
-	hasTable := exists(s.path+blobdir.SumsSuffix) || !s.openedWithoutSums.Load() && blobstore.HasReleasedSums(blobDir)
-	if blobDir != "" && !hasTable {
+	hasBlobSums := exists(s.path+blobdir.SumsSuffix) || !s.openedWithoutSums.Load() && blobstore.HasLegacySums(blobDir)
+	if blobDir != "" && !hasBlobSums {
 		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.openedWithoutBlobSums.Store(true); return false })
 	}
 	loaded, err := s.loadBlockSums(ctx, size)
 	// Version 0.7 has left the present table of the blobs as it was, if it has met a rewrite or made a restore.
-	if !loaded || s.rewritten.Load() && blobstore.HasReleasedSums(blobDir) {
+	if !loaded || s.rewritten.Load() && blobstore.HasLegacySums(blobDir) {
 		// This precedes the saving of new block sums, after which the log looks familiar.
 		if err := blobstore.Distrust(ctx, s.path, blobDir, s.sync); err != nil {
 			s.log.Warn("failed to set the checksums of the blobs aside", "backend", s.path, "err", err)
@@ -109,7 +109,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 	if same, err := endsWith(s.f, end, last); !same && err == nil && (s.isWellFormedAt(end, size) || s.endIsShifted(ctx, end, size)) {
 		return true, false
 	}
-	var sampled, passed, failed, unexplained int
+	var sampled, passed, failed, failedWithoutDamage int
 	for off := end - 1; off >= 0; off -= max(end/sumsSample, logfile.BlockSize) {
 		storage.StillOpening(ctx)
 		sampled++
@@ -122,21 +122,21 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 		case !s.f.Unconfirmed():
 			failed++
 		default:
-			suspects, explained := []datafs.TxnHeader(nil), true
+			suspects, showsDamage := []datafs.TxnHeader(nil), true
 			if b := rebuild.Examine(ctx, s.f.File, off, size); b != nil {
-				suspects, explained = b.Suspects()
+				suspects, showsDamage = b.Suspects()
 			}
-			if len(suspects) == 0 && !explained { // its transactions pass their own checksums
+			if len(suspects) == 0 && !showsDamage { // its transactions pass their own checksums
 				return true, true
 			}
 			failed++
-			if !explained {
-				unexplained++
+			if !showsDamage {
+				failedWithoutDamage++
 			}
 		}
 	}
 	isMost := func(n int) bool { return sampled >= sumsSample && n > sampled/2 }
-	inPlace = isMost(unexplained) // a conversion can leave some blocks as they were
+	inPlace = isMost(failedWithoutDamage) // a conversion can leave some blocks as they were
 	return inPlace || passed == 0 && isMost(failed), inPlace
 }
 
@@ -154,9 +154,11 @@ func (s *Storage) endIsDamaged() bool {
 func (s *Storage) isWellFormedAt(end, size int64) bool {
 	pos, err := datafs.TxnBefore(s.f, end, size)
 	for w := (datafs.Window{File: s.f, End: size, Grows: true}); err == nil && pos < end; {
-		h, bad, err := w.Complete(pos)
-		if bad != nil || err != nil {
-			return h.Status == datafs.StatusCheckpoint && h.TID != 0 && pos+datafs.TxnHeaderLen <= size && bad != nil && bad.Torn
+		h, bad, readErr := w.Complete(pos)
+		if bad != nil || readErr != nil {
+			hasVotedHeader := h.Status == datafs.StatusCheckpoint && h.TID != 0 && pos+datafs.TxnHeaderLen <= size
+			isTorn := bad != nil && bad.Torn
+			return hasVotedHeader && isTorn
 		}
 		if _, hasSum, matches, _ := w.VerifyChecksum(h); hasSum && !matches {
 			return false
@@ -181,19 +183,19 @@ func (s *Storage) whileChecking(read func() error) error {
 	return err
 }
 
-// adoptScanned extends the sums, which end at summed, to the transactions that Open has scanned.
-func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
+// adoptScanned extends the sums, which end at sumsEnd, to the transactions that Open has scanned.
+func (s *Storage) adoptScanned(ctx context.Context, sumsEnd, scanStart int64) {
 	if s.readOnly {
 		return
 	}
-	from := min(max(summed, scanned), s.end)
+	from := min(max(sumsEnd, scanStart), s.end)
 	if s.end-from <= maxAdoptedAtOpen {
 		r := s.openReader(ctx, s.end)
 		for err := error(nil); from < s.end && err == nil; storage.StillOpening(ctx) {
 			from, err = r.adopt(from, &sumkeeper.Verification{}) // a scrub adopts the rest
 		}
 	}
-	if summed < scanned || s.f.FirstUncovered(summed, s.end) < s.end {
+	if sumsEnd < scanStart || s.f.FirstUncovered(sumsEnd, s.end) < s.end {
 		s.f.SetUncompared(true)
 	}
 }
@@ -201,18 +203,18 @@ func (s *Storage) adoptScanned(ctx context.Context, summed, scanned int64) {
 // adopt gives sums to some of the transactions from pos on that v or their checksums confirm (rule Q5). It
 // returns the position at which to continue.
 func (r *logReader) adopt(pos int64, v *sumkeeper.Verification) (int64, error) {
-	adopt := r.src.Adopt
+	recordSums := r.src.Adopt
 	if r.pass != nil {
-		adopt = r.pass.Adopt
+		recordSums = r.pass.Adopt
 	}
-	run := pos // the start of the confirmed bytes
+	confirmedFrom := pos // the start of the confirmed bytes
 	if pos == datafs.MagicLen {
-		run = 0
+		confirmedFrom = 0
 	}
 	for limit := min(pos+adoptionStep, r.end); pos < limit; {
 		h, bad, err := r.w.Header(pos)
 		if bad != nil { // the verification has reported it
-			return r.end, adopt(r.ctx, run, pos)
+			return r.end, recordSums(r.ctx, confirmedFrom, pos)
 		}
 		confirmed, next := false, h.Next()
 		if heal.IsConfined(err) { // rule Q13
@@ -221,15 +223,15 @@ func (r *logReader) adopt(pos int64, v *sumkeeper.Verification) (int64, error) {
 			confirmed, err = r.confirms(h, v)
 		}
 		if err == nil && !confirmed || heal.IsConfined(err) {
-			err = adopt(r.ctx, run, pos)
-			run = next
+			err = recordSums(r.ctx, confirmedFrom, pos)
+			confirmedFrom = next
 		}
 		if err != nil {
 			return pos, err
 		}
 		pos = next
 	}
-	return pos, adopt(r.ctx, run, pos)
+	return pos, recordSums(r.ctx, confirmedFrom, pos)
 }
 
 func (r *logReader) confirms(h datafs.TxnHeader, v *sumkeeper.Verification) (bool, error) {

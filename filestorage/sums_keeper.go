@@ -77,12 +77,12 @@ func (k *sumKeeper) AdoptVerified(ctx context.Context, v sumkeeper.Verification,
 				return p, err
 			}
 		}
-		return p, errors.Join(k.endDoubts(r, &v), k.save())
+		return p, errors.Join(k.confirmVerified(r, &v), k.save())
 	})
 }
 
-// endDoubts ends the doubts that v has resolved, after all of its data has been adopted.
-func (k *sumKeeper) endDoubts(r *logReader, v *sumkeeper.Verification) error {
+// confirmVerified ends the doubts that v has resolved, after all of its data has been adopted.
+func (k *sumKeeper) confirmVerified(r *logReader, v *sumkeeper.Verification) error {
 	k.s.blobs.DropTentative()
 	if v.Blobs {
 		k.s.openedWithoutBlobSums.Store(false)

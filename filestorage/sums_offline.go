@@ -32,7 +32,7 @@ func (s *Storage) loadSumsBeside(ctx context.Context, size int64, blobDir string
 		s.f.DropSums()
 		return size > datafs.MagicLen // an empty log has no blobs of its own
 	}
-	return exists(s.path+savedlog.RewrittenSuffix) && blobstore.HasReleasedSums(blobDir)
+	return exists(s.path+savedlog.RewrittenSuffix) && blobstore.HasLegacySums(blobDir)
 }
 
 // audit finds the damaged blocks of a storage's file.

@@ -142,16 +142,17 @@ func (c *showCommand) run(ctx context.Context) error {
 	if err := c.checkBlobFile(); err != nil {
 		return err
 	}
-	reach := c.before
+	neededThrough := c.before
 	if c.changes != 0 {
-		reach = location.Moment{TID: c.changes, Named: true}
+		neededThrough = location.Moment{TID: c.changes, Named: true}
 	}
-	s, err := c.source.Read(ctx, archive.Target{At: reach.Last(), FullHistory: c.history || c.changes != 0 || c.after.TID != 0})
+	needsFullHistory := c.history || c.changes != 0 || c.after.TID != 0
+	s, err := c.source.Read(ctx, archive.Target{At: neededThrough.Last(), FullHistory: needsFullHistory})
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	warning, err := c.source.CheckReach(ctx, s, reach)
+	warning, err := c.source.CheckReach(ctx, s, neededThrough)
 	if err != nil {
 		return err
 	}

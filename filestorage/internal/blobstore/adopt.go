@@ -243,7 +243,7 @@ func Distrust(ctx context.Context, dataFile, blobDir string, sync bool) error {
 	if failure != nil {
 		failure = ignoreMissing(os.Remove(t.path()))
 	}
-	if HasReleasedSums(blobDir) {
+	if HasLegacySums(blobDir) {
 		d := directory{path: blobDir, sync: sync, syncFile: (*os.File).Sync}
 		failure = errors.Join(failure, d.removeReleased())
 	}

@@ -21,8 +21,8 @@ import (
 // chunk. The remaining entries are dropped, and adopted again.
 const maxArbitrated = 1 << 30
 
-// HasReleasedSums reports whether the blob directory at path, which may be empty, has a table of version 0.7.
-func HasReleasedSums(path string) bool {
+// HasLegacySums reports whether the blob directory at path, which may be empty, has a table of version 0.7.
+func HasLegacySums(path string) bool {
 	return path != "" && exists(filepath.Join(path, blobdir.ReleasedSums))
 }
 

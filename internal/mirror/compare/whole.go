@@ -27,11 +27,11 @@ func Whole[R Replica](ctx context.Context, env Env, target, source R, through st
 		return nil, err
 	}
 	a := Agreement[R]{Replicas: []R{target, source}, Last: through, Horizons: horizons}
-	packed := slices.Max(a.Horizons)
+	packed, sourceHorizon := slices.Max(a.Horizons), a.Horizons[1]
 	if d, err := firstDifference(ctx, a.Replicas, packed+1, through); d != nil || err != nil {
 		return d, err
 	}
-	if packed == 0 || a.Horizons[1] > through {
+	if packed == 0 || sourceHorizon > through {
 		return nil, nil
 	}
 	task := progress.Start(ctx, "comparing the objects of two backends")
@@ -97,6 +97,7 @@ func firstDifference[R Replica](ctx context.Context, pair []R, from, through sto
 	}
 	task := progress.Start(ctx, "comparing the logs of two backends")
 	defer task.End()
+	target, source := pair[0], pair[1]
 	var logs [2]*Cursor
 	for i, r := range pair {
 		logs[i] = NewCursor(ctx, r.Storage().Iterate(loadhint.IgnoreBlobs(ctx), from, through), WithoutBlobs)
@@ -115,14 +116,15 @@ func firstDifference[R Replica](ctx context.Context, pair []R, from, through sto
 			}
 		}
 		t, s := &txns[0], &txns[1]
-		switch isBetter := s.Damaged && !t.Damaged; {
+		targetHasIntactCopy := s.Damaged && !t.Damaged && len(t.Records) >= len(s.Records)
+		switch {
 		case t.TID > s.TID:
-			return &Difference{s.TID, fmt.Sprintf("%s lacks transaction %v", pair[0].Name(), s.TID)}, nil
+			return &Difference{s.TID, fmt.Sprintf("%s lacks transaction %v", target.Name(), s.TID)}, nil
 		case t.TID < s.TID:
-			return &Difference{t.TID, fmt.Sprintf("%s lacks transaction %v", pair[1].Name(), t.TID)}, nil
+			return &Difference{t.TID, fmt.Sprintf("%s lacks transaction %v", source.Name(), t.TID)}, nil
 		case t.TID == storage.MaxTID:
 			return nil, nil
-		case t.Digest != s.Digest && !(isBetter && len(t.Records) >= len(s.Records)): // rule V16
+		case t.Digest != s.Digest && !targetHasIntactCopy: // rule V16
 			return &Difference{t.TID, fmt.Sprintf("the contents of transaction %v differ", t.TID)}, nil
 		case first:
 			from = t.TID

@@ -103,7 +103,8 @@ func (c *changer) checkNextTerm(ctx context.Context, change databaseChange) erro
 	}
 	isRemoved := func(m succession.Mirror) bool { return slices.Contains(change.removed, m.Name) }
 	remaining := slices.DeleteFunc(snapshotMirrors(c.opened), isRemoved)
-	if reason := c.obstacle(prospect{Host: me, broken: c.surveyBackends(ctx), startOnly: true}, remaining...); reason != "" {
+	candidate := prospect{Host: me, broken: c.surveyBackends(ctx), ignoreQuorumOfFailedMirrors: true}
+	if reason := c.obstacle(candidate, remaining...); reason != "" {
 		return refuseReload("the change needs a new term, which could not start: %s; repair or restore that mirror first", reason)
 	}
 	return nil

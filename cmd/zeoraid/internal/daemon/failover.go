@@ -25,7 +25,7 @@ func (h *host) FailoverObstacle() string {
 	for _, next := range successors(st) {
 		reason := h.electionObstacle(st, next)
 		if hasLease := st.Err == "" && st.LeaseLeft > 0; reason == "" && hasLease { // or the list of hosts may be stale
-			reason = h.obstacle(prospect{Host: next, without: []string{h.name}, timely: true}, h.mirrors()...)
+			reason = h.obstacle(prospect{Host: next, without: []string{h.name}, limitLatency: true}, h.mirrors()...)
 		}
 		if next.PortInUse && next.ZEO != st.Leader.ZEO {
 			reason = "another program uses the ZEO port of host " + next.Name

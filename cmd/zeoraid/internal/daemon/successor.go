@@ -30,18 +30,18 @@ const joinTimeout = 10 * time.Second
 // prospect is a host as the next leader, with the assumptions under which it is judged.
 type prospect struct {
 	cluster.Host
-	without    []string // the hosts whose backends it must not need
-	broken     []string // the result of surveyBackends
-	timely     bool     // it must not need distant backends
-	startOnly  bool     // it only has to start a mirror that accepts no commits now
-	optimistic bool     // every fault of another host's backend may be the leader's own
+	without                     []string // the hosts whose backends it must not need
+	broken                      []string // the result of surveyBackends
+	limitLatency                bool     // it must not need distant backends
+	ignoreQuorumOfFailedMirrors bool     // it only has to start a mirror that accepts no commits now
+	blameLeaderForFaults        bool     // every fault of another host's backend may be the leader's own
 }
 
 // obstacle returns why next could not serve one of the mirrors, or "".
 func (h *host) obstacle(next prospect, mirrors ...succession.Mirror) string {
 	running := h.runner.Status().Hosts
 	for _, m := range mirrors {
-		if next.startOnly && m.Condition == raidstorage.Failed {
+		if next.ignoreQuorumOfFailedMirrors && m.Condition == raidstorage.Failed {
 			m.WriteQuorum = 0
 		}
 		access := func(b raidstorage.BackendStatus) succession.Access {
@@ -63,7 +63,7 @@ func (h *host) access(next prospect, backend string, running []cluster.Host) suc
 			return succession.Access{Blocked: "the host of backend " + backend + " is down"}
 		}
 		a.Host = running[i].Name
-		mayBeOwnFault := next.optimistic || h.links.mayExplain(a.Host, h.faults.since(backend))
+		mayBeOwnFault := next.blameLeaderForFaults || h.links.mayExplain(a.Host, h.faults.since(backend))
 		a.Unobserved = next.Name != h.name && mayBeOwnFault
 	}
 	switch {
@@ -73,7 +73,7 @@ func (h *host) access(next prospect, backend string, running []cluster.Host) suc
 		a.Blocked = fmt.Sprintf("backend %s fails its health check on host %s", backend, a.Host)
 	case slices.Contains(next.Unreachable, a.Host):
 		a.Blocked = fmt.Sprintf("host %s cannot connect to the cluster port of host %s", next.Name, a.Host)
-	case next.timely && next.Latency[a.Host] > maxBackendLatency:
+	case next.limitLatency && next.Latency[a.Host] > maxBackendLatency:
 		a.Blocked = tooFar(next.Name, a.Host, maxBackendLatency)
 	}
 	return a
@@ -104,7 +104,13 @@ func (l *leadership) suits(next cluster.Host) bool {
 	mirrors := l.mirrors()
 	commitsToAny := slices.ContainsFunc(mirrors, func(m succession.Mirror) bool { return m.Condition != raidstorage.Failed })
 	broken, _ := l.faults.broken.Load().([]string)
-	return l.obstacle(prospect{Host: next, broken: broken, startOnly: l.currentFault() != "", optimistic: !commitsToAny}, mirrors...) == ""
+	candidate := prospect{
+		Host:                        next,
+		broken:                      broken,
+		ignoreQuorumOfFailedMirrors: l.currentFault() != "",
+		blameLeaderForFaults:        !commitsToAny,
+	}
+	return l.obstacle(candidate, mirrors...) == ""
 }
 
 // HandOver implements [admin.ClusterMember].
@@ -170,7 +176,7 @@ func (h *host) chooseSuccessor(requested string, broken []string) (chosen, obsta
 		if isAsked := requested == "" || v.Name == requested; !isAsked || v.Name == h.name || v.NeverLeads {
 			continue
 		}
-		if reason := h.obstacle(prospect{Host: v, broken: broken, startOnly: true}, mirrors...); reason != "" {
+		if reason := h.obstacle(prospect{Host: v, broken: broken, ignoreQuorumOfFailedMirrors: true}, mirrors...); reason != "" {
 			obstacle = cmp.Or(obstacle, "host "+v.Name+" could not take over: "+reason)
 		} else {
 			able = append(able, v)
@@ -234,7 +240,9 @@ func (l *leadership) cutOffFromSuccessor() bool {
 func (l *leadership) beforeUpdate(ctx context.Context, mirror string, record raidstorage.Membership) error {
 	for {
 		hosts := successors(l.runner.Status())
-		i := slices.IndexFunc(hosts, func(v cluster.Host) bool { return l.links.justFailed(v.Name) && l.strands(v, mirror, record) })
+		i := slices.IndexFunc(hosts, func(v cluster.Host) bool {
+			return l.links.justFailed(v.Name) && l.wouldDisqualifySuccessor(v, mirror, record)
+		})
 		if i < 0 {
 			return nil
 		}
@@ -244,9 +252,9 @@ func (l *leadership) beforeUpdate(ctx context.Context, mirror string, record rai
 	}
 }
 
-// strands reports whether next, which this host cannot reach, could lead now but not with the new record of a
+// wouldDisqualifySuccessor reports whether next, which this host cannot reach, could lead now but not with the new record of a
 // mirror, while another mirror cannot do without it.
-func (l *leadership) strands(next cluster.Host, mirror string, record raidstorage.Membership) bool {
+func (l *leadership) wouldDisqualifySuccessor(next cluster.Host, mirror string, record raidstorage.Membership) bool {
 	mirrors := l.mirrors()
 	successor := prospect{Host: next, without: []string{l.name}}
 	var needed, disqualified bool
