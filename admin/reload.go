@@ -28,8 +28,10 @@ func (q *request) reload(done string) {
 	if !ok {
 		return
 	}
-	// Only the request can wait for the next term, because this term waits for its jobs.
+	// The term cannot end until j has returned, so j must not wait for the next term. The request waits instead, through a
+	// second job that covers j and that wait.
 	reloadAndWait := &job{key: j.key, started: j.started, progress: j.progress, done: make(chan struct{})}
+	// The goroutine starts now. Only the call that stops it is deferred.
 	defer background.Go(q.ctx, func(ctx context.Context) {
 		select {
 		case <-j.done:
@@ -52,6 +54,7 @@ func (s *Server) runReload(ctx context.Context, j *job) {
 	ctx, cancel := deadline.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	var tasks progress.Board
+	// Publish the progress from now on. Only the call that stops the goroutine is deferred.
 	defer background.Go(ctx, func(watching context.Context) {
 		var before []progress.Estimate
 		for backoff.Sleep(watching, reloadProgressInterval) == nil {

@@ -3,6 +3,8 @@ package archive
 // A database can go back in time by itself, as when a machine returns from an image. Its own state
 // cannot show that, so the archive does: the run that finds the loss lists the timeline as undecided,
 // and later runs repeat the list until an operator decides (rule B19).
+//
+// In this file, a timeline is a *history from survey.timelines.
 
 import (
 	"context"
@@ -59,7 +61,7 @@ func (s *session) findUndecided(ctx context.Context, sv *survey, parent *history
 		if h == parent || !alreadyListed && !slices.Contains(sv.latest(), h) {
 			continue
 		}
-		// Once a timeline is listed, a later pack or forced start says nothing about it.
+		// Look for an explanation only if the timeline is not listed yet: a later pack or forced start does not explain the loss.
 		settled, err := s.sourceHasLastTxn(ctx, h)
 		if err == nil && !settled && !alreadyListed {
 			settled, err = s.isExplained(ctx, sv, h)
@@ -74,7 +76,8 @@ func (s *session) findUndecided(ctx context.Context, sv *survey, parent *history
 	return all, nil
 }
 
-// sourceHasLastTxn reports whether the source has the last transaction of h. After damage, its tid must suffice.
+// sourceHasLastTxn reports whether the source has the last transaction of h. If the archive's copy of that
+// transaction is damaged or missing, it compares only the tid.
 func (s *session) sourceHasLastTxn(ctx context.Context, h *history) (bool, error) {
 	ok, err := s.hasEnd(ctx, h)
 	if !isLost(err) {

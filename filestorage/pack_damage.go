@@ -20,9 +20,11 @@ import (
 // A pack that is given the garbage needs no such caution: an intact replica has found that garbage,
 // and the mirror compares the two afterwards.
 //
-// All of this concerns damage that the block sums do not show. Any other refuses the pack; see packInput.checkNoneLost.
+// All of this concerns damage that the block sums do not show. If they show a damaged block that has no intact
+// copy, the pack fails; see packInput.checkNoneLost.
 //
-// In the new file, a transaction fails its checksum if it did before, or has taken damaged data.
+// In the new file, a transaction fails its checksum if it failed it in the old file, or if the pack has copied damaged
+// data into it through a back pointer.
 //
 // packScanner.checkEarlier, packSelection.checkLater and packCopy.takeData apply these rules.
 
@@ -37,7 +39,9 @@ type packVerifier struct {
 
 // integrity is what the checksum and the damage mark show of a transaction.
 type integrity struct {
-	copied   bool // it is not known to be as it was committed
+	// copied becomes the flag Copied in the new file. The transaction may differ from what was committed: it has no
+	// checksum, its checksum has that flag, or the pack copies data into it through a back pointer.
+	copied   bool
 	mismatch bool
 	marked   bool
 }
@@ -95,8 +99,8 @@ func (v *packVerifier) admitDamaged(h datafs.TxnHeader) error {
 	return v.r.records(h, v.checkOID)
 }
 
-// checkOID returns an error if the index or the previous record contradicts the oid of rec. The pack
-// rebuilds both from the oids, so loads would then return a wrong revision instead of an error.
+// checkOID returns an error if the index or the previous record contradicts the oid of rec. The pack rebuilds the index and
+// the pointers to previous records from the oids, so loads would then return a wrong revision instead of an error.
 func (v *packVerifier) checkOID(rec datafs.RecordHeader) error {
 	s := v.r.s
 	s.mu.RLock()
@@ -104,7 +108,7 @@ func (v *packVerifier) checkOID(rec datafs.RecordHeader) error {
 	s.mu.RUnlock()
 	if rec.Prev != 0 && !contradicted {
 		previous, err := v.r.recordIn(v.r.f, rec.Prev, rec.Pos)
-		if err != nil && !errtype.Is[*storage.CorruptError](err) { // the pack does not need a damaged pointer
+		if err != nil && !errtype.Is[*storage.CorruptError](err) { // ignore a damaged pointer: the pack rebuilds it
 			return err
 		}
 		contradicted = err == nil && previous.OID != rec.OID

@@ -32,7 +32,7 @@ const (
 )
 
 // loadSums loads the sums, unless they are damaged or another program has rewritten the file of size bytes.
-// A file without sums counts as uncompared, so their removal also records the need to compare it (rule Q4).
+// It removes such sums. A file without sums counts as uncompared, so that also records the need to compare the file (rule Q4).
 func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) error {
 	if s.readOnly {
 		s.foreignSums = s.loadSumsBeside(ctx, size, blobDir)
@@ -45,9 +45,10 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.openedWithoutBlobSums.Store(true); return false })
 	}
 	loaded, err := s.loadBlockSums(ctx, size)
-	// Version 0.7 has left the present table of the blobs as it was, if it has met a rewrite or made a restore.
+	// Distrust the blob sums if they may belong to other data: if the block sums were not loaded, or if version 0.7 has
+	// found the log rewritten or has restored it. That version does not update the current table of blob sums.
 	if !loaded || s.rewritten.Load() && blobstore.HasLegacySums(blobDir) {
-		// This precedes the saving of new block sums, after which the log looks familiar.
+		// Do it before new block sums are saved, because the next Open would then see no reason for distrust.
 		if err := blobstore.Distrust(ctx, s.path, blobDir, s.sync); err != nil {
 			s.log.Warn("failed to set the checksums of the blobs aside", "backend", s.path, "err", err)
 		}
@@ -92,15 +93,24 @@ func (s *Storage) loadBlockSums(ctx context.Context, size int64) (loaded bool, _
 		s.f.savedSums.Store(new(s.f.SumsVersion()))
 		return true, nil
 	}
-	if err != nil { // the next Open comes to the same result
+	if err != nil { // ignore the failure: the next Open rejects the sums again
 		return false, nil
 	}
 	return false, s.data.FS.SyncDir(path)
 }
 
-// wasRewritten reports whether the sums belong to an earlier state of the file. Removing or resizing
-// anything moves the last transaction, whereas damage is isolated, and leaves no other well-formed log. inPlace
-// means that the transactions are well formed, and have kept their places.
+// wasRewritten reports whether the sums belong to an earlier state of the file. inPlace means that the transactions
+// are well formed, and have kept their places.
+//
+// It first checks the end that the sums have recorded. Removing or resizing anything moves the last transaction, whereas
+// damage is isolated, and leaves no other well-formed log. It then samples blocks, from the end backwards:
+//
+//   - If the sums are confirmed, one block that has a sum and does not fail it shows that the file was not rewritten.
+//   - If they are unconfirmed (rule Q9), the file was rewritten in place if a failing block has only transactions that
+//     pass their own checksums, or if most samples fail without other signs of damage.
+//   - In both cases, the file was rewritten if no sample passes and most fail.
+//
+// "Most" needs at least sumsSample samples.
 func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPlace bool) {
 	end, last := s.f.Committed()
 	if size < end {
@@ -114,7 +124,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 		storage.StillOpening(ctx)
 		sampled++
 		switch covered, fails := s.f.Fails(off); {
-		case !covered:
+		case !covered: // a block without a sum neither passes nor fails
 		case !fails && !s.f.Unconfirmed():
 			return false, false
 		case !fails:
@@ -122,7 +132,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 		case !s.f.Unconfirmed():
 			failed++
 		default:
-			suspects, showsDamage := []datafs.TxnHeader(nil), true
+			suspects, showsDamage := []datafs.TxnHeader(nil), true // a block that cannot be examined counts as damaged
 			if b := rebuild.Examine(ctx, s.f.File, off, size); b != nil {
 				suspects, showsDamage = b.Suspects()
 			}
@@ -136,7 +146,7 @@ func (s *Storage) wasRewritten(ctx context.Context, size int64) (rewritten, inPl
 		}
 	}
 	isMost := func(n int) bool { return sampled >= sumsSample && n > sampled/2 }
-	inPlace = isMost(failedWithoutDamage) // a conversion can leave some blocks as they were
+	inPlace = isMost(failedWithoutDamage) // not all, because a conversion can leave some blocks as they were
 	return inPlace || passed == 0 && isMost(failed), inPlace
 }
 
@@ -183,7 +193,8 @@ func (s *Storage) whileChecking(read func() error) error {
 	return err
 }
 
-// adoptScanned extends the sums, which end at sumsEnd, to the transactions that Open has scanned.
+// adoptScanned extends the sums, which end at sumsEnd, to the transactions that Open has scanned from scanStart on.
+// It marks the file as uncompared if the scan began after sumsEnd, or if later data is left without sums.
 func (s *Storage) adoptScanned(ctx context.Context, sumsEnd, scanStart int64) {
 	if s.readOnly {
 		return
@@ -191,8 +202,9 @@ func (s *Storage) adoptScanned(ctx context.Context, sumsEnd, scanStart int64) {
 	from := min(max(sumsEnd, scanStart), s.end)
 	if s.end-from <= maxAdoptedAtOpen {
 		r := s.openReader(ctx, s.end)
+		// Report progress after each step. Stop at the first error, and ignore it: a scrub adopts the rest.
 		for err := error(nil); from < s.end && err == nil; storage.StillOpening(ctx) {
-			from, err = r.adopt(from, &sumkeeper.Verification{}) // a scrub adopts the rest
+			from, err = r.adopt(from, &sumkeeper.Verification{})
 		}
 	}
 	if sumsEnd < scanStart || s.f.FirstUncovered(sumsEnd, s.end) < s.end {
@@ -207,17 +219,19 @@ func (r *logReader) adopt(pos int64, v *sumkeeper.Verification) (int64, error) {
 	if r.pass != nil {
 		recordSums = r.pass.Adopt
 	}
-	confirmedFrom := pos // the start of the confirmed bytes
+	confirmedFrom := pos
 	if pos == datafs.MagicLen {
 		confirmedFrom = 0
 	}
 	for limit := min(pos+adoptionStep, r.end); pos < limit; {
 		h, bad, err := r.w.Header(pos)
-		if bad != nil { // the verification has reported it
+		if bad != nil { // stop at a malformed header, which the verification has reported
 			return r.end, recordSums(r.ctx, confirmedFrom, pos)
 		}
 		confirmed, next := false, h.Next()
-		if heal.IsConfined(err) { // rule Q13
+		if heal.IsConfined(err) {
+			// The header is in a block that cannot be read. Skip to the next transaction, and give the skipped
+			// bytes no sums (rule Q13).
 			next, err = datafs.TxnAfter(r.src.Readable(r.ctx), pos, r.end)
 		} else if err == nil {
 			confirmed, err = r.confirms(h, v)
@@ -263,7 +277,7 @@ func (r *logReader) adoptLog(pos int64, v *sumkeeper.Verification) (sumkeeper.Pr
 		pos = max(pos, near)
 	}
 	next, err := r.adopt(pos, v)
-	if next == r.end { // later commits may never end
+	if next == r.end { // go on to the blobs: following later commits might never end
 		return sumkeeper.Progress{Cursor: sumkeeper.BlobsOnly, Bytes: next - pos}, err
 	}
 	return sumkeeper.Progress{Cursor: next, Bytes: next - pos}, err
@@ -300,7 +314,7 @@ func (s *Storage) trySaveSums() {
 }
 
 // markRewritten turns the outdated sums into the marker of a rewritten file, which is atomic and needs no space. After a
-// rewrite in place, the index goes first, because its validation only takes a sample. The caller has exclusive access.
+// rewrite in place, it first removes the index, because Open validates only a sample of an index. The caller has exclusive access.
 func (s *Storage) markRewritten(inPlace bool) error {
 	s.log.Info("another program has rewritten the data file; the next verification records new block checksums", "backend", s.path)
 	s.rewritten.Store(true)

@@ -81,7 +81,8 @@ func (k *sumKeeper) AdoptVerified(ctx context.Context, v sumkeeper.Verification,
 	})
 }
 
-// confirmVerified ends the doubts that v has resolved, after all of its data has been adopted.
+// confirmVerified clears the marks that v has made obsolete: that the blobs had no sums at Open, that the file is
+// uncompared, and that the sums of the blocks or blobs are unconfirmed. The caller has adopted all data that v covers.
 func (k *sumKeeper) confirmVerified(r *logReader, v *sumkeeper.Verification) error {
 	k.s.blobs.DropTentative()
 	if v.Blobs {

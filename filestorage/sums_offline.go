@@ -15,7 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A tool that copies or inspects a file consults the sums beside it, if they belong to it, and changes neither (rule V16).
+// A tool that copies or inspects a file checks it against the sums beside it, unless another program has rewritten the
+// file (rule V16). The tool changes neither the file nor the sums.
 // A read-only storage has the checked reads of a backend, except that a rebuilt block only goes to the reader. An
 // inspection and a truncation must see the file as it is, so they use an audit instead.
 
@@ -25,7 +26,9 @@ type sourcePeers struct{ heal.Peers }
 // loadSumsBeside is loadSums for a read-only storage. It reports whether the sums of the blobs belong to another log.
 func (s *Storage) loadSumsBeside(ctx context.Context, size int64, blobDir string) (foreign bool) {
 	if found, err := s.readSums(ctx); !found || err != nil {
-		_, isSaved := savedlog.Live(s.path) // version 0.7 saves only the sums of the blobs
+		// Without block sums, trust the blob sums only if their table is beside the log, or if the log is a saved one:
+		// version 0.7 saves a log with only the sums of its blobs.
+		_, isSaved := savedlog.Live(s.path)
 		return !isSaved && !exists(s.path+blobdir.SumsSuffix)
 	}
 	if rewritten, _ := s.wasRewritten(ctx, size); rewritten {
@@ -85,7 +88,7 @@ func (s *Storage) suspectsFrom(ctx context.Context, pos int64) map[storage.TID]b
 		}
 		from = off + logfile.BlockSize
 		if b == nil {
-			continue // the iteration fails there
+			continue // no suspects are needed, because the iteration fails at this block
 		}
 		suspects, _ := b.Suspects()
 		for _, h := range suspects {

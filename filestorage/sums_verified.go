@@ -10,7 +10,7 @@ import (
 )
 
 // verifiedPart is a series of adjacent, intact transactions that a verification has hashed, with the sums of the bytes that
-// it has read for that. If the backends agree, the adoption need not read them again.
+// it has read for that. If the backends agree, the adoption takes these sums, and need not read the bytes again.
 type verifiedPart struct {
 	sums *logfile.Tentative
 
@@ -20,7 +20,7 @@ type verifiedPart struct {
 	rest     int64 // the first transaction with bytes in the block of to
 }
 
-// add appends the transaction h, unless one was left out. Only undone transactions lie between from and h.
+// add appends the transaction h, unless that would leave a gap in p. Only undone transactions lie between from and h.
 func (p *verifiedPart) add(from int64, h *datafs.TxnHeader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

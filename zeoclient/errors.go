@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// storage.Classify treats the errors of this file as failures: a mirror degrades the backend that
-// returns one.
+// storage.Classify treats the exported error types of this file as failures: a mirror degrades the
+// backend that returns one.
 
 // DisconnectedError reports that there is no connection to the server, or that
 // the connection was lost during the call.

@@ -70,7 +70,8 @@ func (e env) show(ctx context.Context, args []string) int {
 	}
 	c.progress.quiet = c.progress.quiet || !e.terminal
 	if e.ownsProcess {
-		debug.SetTraceback("crash") // otherwise a crash exits with 2, which means that the output is complete
+		// Otherwise a crash exits with 2, which for this command means "finished, with unreadable records".
+		debug.SetTraceback("crash")
 	}
 	err = c.run(ctx)
 	c.progress.clear()

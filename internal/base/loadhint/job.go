@@ -9,7 +9,7 @@ import (
 // Job stands for any other caller.
 type Job struct{ suspensions atomic.Int32 }
 
-// jobKey is not part of [Reading], because the source of a repair must not take a job for a client.
+// jobKey is not part of [Reading], because a repair resets Reading to read another copy, and that read still belongs to the job.
 type jobKey struct{}
 
 // Background marks the calls under ctx as a job, unless they already belong to one.

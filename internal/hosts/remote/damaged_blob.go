@@ -13,7 +13,7 @@ import (
 
 // This file carries a heal.DamagedBlobError between hosts (rule V16). Its JSON grows with the blob, so it is never part
 // of a message's line. A host sends it only in reply to message.Copying, and a leader only to a host that offers
-// capDamagedBlobs. A ZEO backend therefore gets what a client gets.
+// capDamagedBlobs.
 const (
 	capDamagedBlobs = "damaged"
 
@@ -28,6 +28,7 @@ func (c *client) forCopy(ctx context.Context) context.Context {
 	if c.carriesDamage() {
 		return heal.ForCopy(ctx)
 	}
+	// The host cannot receive a damage report, so turn Copying back into Repairing, as ModeOf does.
 	return heal.WithMode(ctx, heal.ModeOf(ctx))
 }
 
@@ -48,7 +49,7 @@ func (m message) err() error {
 	return m.Error.decode()
 }
 
-// decodeDamage returns a [*heal.DamagedBlobError], or the reason why text is none.
+// decodeDamage returns a [*heal.DamagedBlobError], or a [*storage.InvalidError] if text is not the JSON of one.
 func decodeDamage(text []byte) error {
 	damage := new(heal.DamagedBlobError)
 	if json.Unmarshal(text, damage) != nil {
@@ -62,7 +63,7 @@ func decodeDamage(text []byte) error {
 func blobTrailer(ctx context.Context, readErr error) ([]byte, error) {
 	damage := heal.DamageOf(readErr)
 	if damage == nil || !heal.IsCopying(ctx) {
-		return make([]byte, 4), readErr
+		return make([]byte, 4), readErr // an empty chunk
 	}
 	text, err := json.Marshal(damage)
 	head := binary.BigEndian.AppendUint32(nil, damagedBlob)

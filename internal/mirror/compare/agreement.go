@@ -14,8 +14,8 @@ import (
 // Agreement checks that replicas have the same serial and data for every object in use (rules K22 and S15). It
 // compares two states: the one at Last, and the one at Survey.Then, where the history that they retain begins.
 //
-// One replica's word that a differing object is garbage suffices. The first such object on any path from the root is
-// reachable on every replica that has it, so none of them calls it garbage.
+// It asks only one replica whether a differing object is garbage. That suffices: the first differing object on any path
+// from the root is reachable on every replica that has the object, so none of those replicas calls it garbage.
 type Agreement[R Replica] struct {
 	Survey   *Survey[R]
 	Replicas []R
@@ -50,8 +50,8 @@ type cause int
 
 const (
 	noCause    cause = iota
-	ownPack          // the replicas that lack the object were packed past it
-	missedPack       // those that have it have missed a pack
+	ownPack          // the replicas that lack the object were packed past its serial
+	missedPack       // the replicas that have the object have missed a pack
 )
 
 // pattern is the way in which an object differs.
@@ -178,10 +178,13 @@ func (a *Agreement[R]) inUse(ctx context.Context) (found []Mismatch[R], err erro
 		}
 		searched := false
 		mayBeGarbage := d.cause != noCause || a.IgnoreGarbage
-		if mayBeGarbage && a.Survey.Then <= a.Last { // otherwise the holders have not seen what made it garbage
+		// Do not ask the holders if Then is after Last: they have not seen the commits that made the objects garbage.
+		if mayBeGarbage && a.Survey.Then <= a.Last {
 			m.OIDs, searched, err = a.exceptGarbage(ctx, m.OIDs, holders, garbage)
 		}
-		// An object that was stored again after its removal is no garbage, although nothing referred to it then.
+		// If a pack may explain the difference, but no holder has searched for garbage, keep only the objects to which a
+		// replica that lacks them refers. Do the same for a difference in the earlier state: an object that was stored again
+		// after its removal is not garbage, although nothing referred to it then.
 		if isUndecided := len(m.OIDs) > 0 && (!searched || d.at < a.Last); err == nil && isUndecided && d.cause != noCause {
 			m.OIDs, err = referenced(ctx, m.Behind[0], a.referrer(), m.OIDs, max(d.at, a.Survey.Then), func(*storage.Record) error { return nil })
 		}

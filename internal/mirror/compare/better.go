@@ -8,9 +8,10 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// FirstBetter reads the log and the blobs of source up to through. It returns the first transaction of which target may
-// have a better copy, or 0, and the one before that. It skips what target fails to read with an error that isDamage
-// accepts, and what only one side has, as after different packs.
+// FirstBetter reads the log and the blobs of source up to through. tid is the first transaction of which target may
+// have a better copy, or 0, and before is the preceding transaction of source. It skips the transactions that only one
+// side has, as after different packs. It also skips a transaction that target fails to read with an error that isDamage
+// accepts, unless the copy on source is damaged or has lost a blob.
 func FirstBetter(ctx context.Context, target, source storage.Storage, through storage.TID, isDamage func(error) bool) (before, tid storage.TID, err error) {
 	theirs := NewCursor(ctx, source.Iterate(ctx, 0, through), nil)
 	defer theirs.Close()

@@ -114,7 +114,7 @@ func (s *Summary) add(ctx context.Context, r storage.Record) error {
 		s.lostBlobs = append(s.lostBlobs, r.OID)
 		return nil
 	}
-	if heal.IsConfined(err) { // the backend has reported it
+	if heal.IsConfined(err) { // omit the unreadable blob, which the backend has reported
 		return nil
 	}
 	if err != nil {

@@ -62,7 +62,7 @@ func firstReferrer[R Replica](replicas []R, fallback storage.Referrer) storage.R
 	return fallback
 }
 
-// pickles is the Referrer for files, which are none themselves.
+// pickles is the Referrer for file backends, which do not implement that interface.
 type pickles struct{ scanner pickleref.Scanner }
 
 func (p *pickles) RefersTo(data []byte) ([]storage.OID, error) {

@@ -9,7 +9,7 @@ import (
 )
 
 // HeadersDiffer reports whether two copies of a transaction differ in what their digests omit: in the status,
-// unless a pack up to horizon explains that, or in the extension. It leaves damaged copies to their checksums.
+// unless a pack up to horizon explains that, or in the extension. It returns false if either copy has the damage mark.
 func HeadersDiffer(a, b *Summary, horizon storage.TID) bool {
 	if a.Damaged || b.Damaged {
 		return false
@@ -18,8 +18,8 @@ func HeadersDiffer(a, b *Summary, horizon storage.TID) bool {
 }
 
 // extensionsDiffer reports whether one extension is a damaged copy of the other. A ZEO server pickles an
-// extension again, with other opcodes and in another order, so only the strings and numbers count. Damage
-// does not change the length.
+// extension again, with other opcodes and in another order, so only the strings and numbers count. It returns
+// false for extensions of different lengths, because damage does not change the length.
 func extensionsDiffer(a, b []byte) bool {
 	return len(a) == len(b) && !bytes.Equal(a, b) && !slices.Equal(literals(a), literals(b))
 }

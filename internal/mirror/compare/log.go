@@ -129,7 +129,7 @@ func (f *forkSearch) keeps(ctx context.Context, t, s Summary) (bool, error) {
 // its next one, or 0. That is the usual case, and fingerprints show it without moving any records.
 func (f *forkSearch) continues(ctx context.Context, end storage.TID) (next storage.TID, ok bool, err error) {
 	own, err := fromTarget(firstTIDs(ctx, f.target.Storage, end, storage.MaxTID, 2))
-	if err != nil || len(own) != 1 || own[0] != end { // there are others if tids step back
+	if err != nil || len(own) != 1 || own[0] != end { // if tids step back, the target has later tids than end
 		return 0, false, err
 	}
 	other, err := firstTIDs(ctx, f.source.Storage, end, f.through, 2)
@@ -175,7 +175,7 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 		case inTarget && inSource:
 			if matches, err = f.keeps(ctx, t, s); matches {
 				fork.Last, fork.Shared = t.TID, t.TID
-				for _, oid := range t.lostBlobs { // a third replica may have it even if the source does not
+				for _, oid := range t.lostBlobs { // list a blob even if the source lacks it too: a third replica may have it
 					fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
 				}
 				for _, oid := range t.opaque {

@@ -46,7 +46,8 @@ func (s *Survey[R]) statesAt(ctx context.Context, r R, oids []storage.OID, at st
 	states := make([]state, len(oids))
 	if len(oids) > 0 && s.Sequential(r) {
 		if _, bytes := SizeOf(ctx, r); int64(len(oids))*bytesPerLoad > bytes {
-			if err := s.readStates(ctx, r, oids, at, states); !errtype.Is[*storage.CorruptError](err) { // it may not concern them
+			// If the log is damaged, fall back to loads, because the damage may not concern oids.
+			if err := s.readStates(ctx, r, oids, at, states); !errtype.Is[*storage.CorruptError](err) {
 				return states, err
 			}
 		}

@@ -77,7 +77,8 @@ func LatestPackTimes[R Replica](ctx context.Context, replicas []R, last storage.
 }
 
 // latestPackTime returns the latest time to which s may have been packed, or 0 if it was not. That can be after its last
-// packed transaction, because Python drops those that hold only garbage. Such a guess never exceeds last.
+// packed transaction, because Python's pack drops transactions that hold only garbage. It therefore assumes a pack up to
+// just before the next transaction, but not beyond last.
 func latestPackTime(ctx context.Context, s storage.Storage, last storage.TID) (storage.TID, error) {
 	horizon, err := PackHorizon(ctx, s)
 	if err != nil || horizon == 0 || horizon >= last {
@@ -124,7 +125,7 @@ func firstDifference[R Replica](ctx context.Context, pair []R, from, through sto
 			return &Difference{t.TID, fmt.Sprintf("%s lacks transaction %v", source.Name(), t.TID)}, nil
 		case t.TID == storage.MaxTID:
 			return nil, nil
-		case t.Digest != s.Digest && !targetHasIntactCopy: // rule V16
+		case t.Digest != s.Digest && !targetHasIntactCopy: // an intact target may differ from a damaged source (rule V16)
 			return &Difference{t.TID, fmt.Sprintf("the contents of transaction %v differ", t.TID)}, nil
 		case first:
 			from = t.TID

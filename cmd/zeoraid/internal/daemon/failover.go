@@ -24,7 +24,8 @@ func (h *host) FailoverObstacle() string {
 	var first string
 	for _, next := range successors(st) {
 		reason := h.electionObstacle(st, next)
-		if hasLease := st.Err == "" && st.LeaseLeft > 0; reason == "" && hasLease { // or the list of hosts may be stale
+		// Check the backends only while this host has its lease. Without the lease, the list of hosts may be stale.
+		if hasLease := st.Err == "" && st.LeaseLeft > 0; reason == "" && hasLease {
 			reason = h.obstacle(prospect{Host: next, without: []string{h.name}, limitLatency: true}, h.mirrors()...)
 		}
 		if next.PortInUse && next.ZEO != st.Leader.ZEO {
@@ -107,7 +108,7 @@ func (e electorate) missingVote(name string, next cluster.Host) string {
 	case e.voters[next.Name] != nil && !slices.Contains(e.voters[next.Name], name):
 		return fmt.Sprintf("hosts %s and %s cannot reach each other's etcd ports", next.Name, name)
 	case slices.Contains(next.Unreachable, name), slices.Contains(e.running[i].Unreachable, next.Name):
-		// etcd's own probes are small, and also pass a link that drops full-sized packets.
+		// Check the cluster ports too: etcd's own probes are small, so they pass a link that drops full-sized packets.
 		return fmt.Sprintf("hosts %s and %s cannot reach each other's cluster ports", next.Name, name)
 	}
 	return ""

@@ -20,8 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// obstacleTimeout is how long a switchover waits for an obstacle to pass. The announcements of a host that has
-// just started are out of date.
+// obstacleTimeout is how long a switchover waits for an obstacle to pass. An obstacle can be false for a moment,
+// because the announcements of a host that has just started are out of date.
 const obstacleTimeout = 3 * time.Second
 
 // joinTimeout is how long a switchover waits for the first heartbeat of a host that is running.
@@ -30,11 +30,12 @@ const joinTimeout = 10 * time.Second
 // prospect is a host as the next leader, with the assumptions under which it is judged.
 type prospect struct {
 	cluster.Host
-	without                     []string // the hosts whose backends it must not need
-	broken                      []string // the result of surveyBackends
-	limitLatency                bool     // it must not need distant backends
-	ignoreQuorumOfFailedMirrors bool     // it only has to start a mirror that accepts no commits now
-	blameLeaderForFaults        bool     // every fault of another host's backend may be the leader's own
+	without []string // the hosts whose backends it must not need
+	broken  []string // the backends that fail a health check on their own hosts
+
+	limitLatency                bool // it must not need a backend that is more than maxBackendLatency away
+	ignoreQuorumOfFailedMirrors bool // it needs no write quorum for a mirror that accepts no commits now
+	blameLeaderForFaults        bool // every fault of another host's backend may be the leader's own
 }
 
 // obstacle returns why next could not serve one of the mirrors, or "".
@@ -87,7 +88,8 @@ func (h *host) mirrors() []succession.Mirror {
 	return nil
 }
 
-// mirrors outlasts the service, because a mirror can still update its membership record while it closes.
+// mirrors returns the mirrors of this term. Unlike host.mirrors, it also returns them after the service has ended,
+// because a mirror can still update its membership record while it closes.
 func (l *leadership) mirrors() []succession.Mirror { return snapshotMirrors(l.opened) }
 
 // snapshotMirrors returns the mirrors in the order of their names.
@@ -98,8 +100,9 @@ func snapshotMirrors(opened *config.Opened) (all []succession.Mirror) {
 	return all
 }
 
-// suits implements [cluster.Service.Suits]. A leader that commits to no mirror has no site to protect, and the cause
-// may be one that the probes of its links do not show, such as its certificate.
+// suits implements [cluster.Service.Suits]. If no mirror accepts commits, it assumes that the faults of other hosts'
+// backends are this leader's own (rule H28). The probes of the links do not show every such cause, for example a bad
+// certificate, and a wrong assumption interrupts no commits.
 func (l *leadership) suits(next cluster.Host) bool {
 	mirrors := l.mirrors()
 	commitsToAny := slices.ContainsFunc(mirrors, func(m succession.Mirror) bool { return m.Condition != raidstorage.Failed })
@@ -136,7 +139,8 @@ func (h *host) HandOver(ctx context.Context, next string) error {
 }
 
 // awaitCandidate waits for the heartbeat of the requested host, which is "" for any. A host that has just started
-// exports its backends before that, so the status is already optimal. One that does not answer is left to the runner.
+// exports its backends before its first heartbeat, so the mirrors can look healthy while the runner does not know the
+// host yet. If the host does not answer, awaitCandidate returns nil, and the runner decides.
 func (h *host) awaitCandidate(ctx context.Context, requested string) error {
 	isAwaited := func(name string) bool {
 		st := h.runner.Status()
@@ -168,7 +172,10 @@ func (h *host) awaitCandidate(ctx context.Context, requested string) error {
 }
 
 // chooseSuccessor returns the host for a switchover to requested, which is "" for any, or else what rules it out.
-// The runner refuses the hosts that are not eligible, and chooses among them unless some have an obstacle.
+//
+// If no candidate has an obstacle, it returns requested: the runner then chooses, and refuses a host that is not eligible.
+// If only some have an obstacle, it returns the best of the other candidates, because the runner does not check
+// obstacles. If none of those can succeed this host, it returns the first obstacle.
 func (h *host) chooseSuccessor(requested string, broken []string) (chosen, obstacle string) {
 	st, mirrors := h.runner.Status(), h.mirrors()
 	var able []cluster.Host
@@ -200,8 +207,9 @@ func (h *host) self() prospect {
 	return p
 }
 
-// commits implements [cluster.Service.Commits]. A mirror keeps its last backends in sync until a vote fails on them,
-// and the vote of a lost standby can delay that, so the links count too.
+// commits implements [cluster.Service.Commits]. It also returns false if a mirror needs a host that this host has just
+// failed to reach. The mirror's status shows that too late: the mirror keeps its last backends in sync until a vote
+// fails on them, and the vote of a lost standby can delay that failure.
 func (l *leadership) commits(s *service) bool {
 	self := l.self()
 	isCutOff := len(self.without) > 0 && l.obstacle(self, l.mirrors()...) != ""
@@ -252,8 +260,8 @@ func (l *leadership) beforeUpdate(ctx context.Context, mirror string, record rai
 	}
 }
 
-// wouldDisqualifySuccessor reports whether next, which this host cannot reach, could lead now but not with the new record of a
-// mirror, while another mirror cannot do without it.
+// wouldDisqualifySuccessor reports whether storing record for mirror would keep next from leading, although next could
+// lead now, and this host cannot serve some other mirror without the hosts that it has just failed to reach.
 func (l *leadership) wouldDisqualifySuccessor(next cluster.Host, mirror string, record raidstorage.Membership) bool {
 	mirrors := l.mirrors()
 	successor := prospect{Host: next, without: []string{l.name}}

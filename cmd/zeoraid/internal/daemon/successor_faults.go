@@ -35,7 +35,7 @@ func (f *backendFaults) observe(mirrors []succession.Mirror) {
 	}
 }
 
-// since returns the present for a fault that has not been observed yet.
+// since returns when the leader first saw the fault of backend, or the current time if it has not seen the fault yet.
 func (f *backendFaults) since(backend string) time.Time {
 	if began, ok := f.began.Load(backend); ok {
 		return began.(time.Time)
@@ -56,7 +56,8 @@ func (l *leadership) watchFaults(ctx context.Context) {
 	})
 }
 
-// surveyBackends returns the backends that fail a health check on their own hosts now. Silent hosts report none.
+// surveyBackends returns the backends that fail a health check on their own hosts now. It omits the backends of
+// hosts that do not answer.
 func (h *host) surveyBackends(ctx context.Context) []string {
 	broken := h.checkExports(ctx)
 	for _, r := range h.peers.askOthers(ctx, askBackends, askTimeout, func(reply) bool { return false }) {
@@ -65,7 +66,8 @@ func (h *host) surveyBackends(ctx context.Context) []string {
 	return broken
 }
 
-// checkExports returns the open backends of this host that fail a health check. It leaves slow ones to their mirrors.
+// checkExports returns the open backends of this host that fail a health check. It omits a backend whose check times
+// out, because the mirror decides whether a backend is too slow.
 func (h *host) checkExports(ctx context.Context) (broken []string) {
 	exported := h.exported()
 	failed := make([]bool, len(exported.backends))

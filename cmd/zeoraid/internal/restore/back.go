@@ -105,6 +105,7 @@ func (m *Mirror) recordReplacedHistory(ctx context.Context) {
 	if served.file() != nil {
 		m.Choice.SavedLogPath = Staging(served.file()).NextSavedLogPath()
 	}
+	// Only archives matter here: currentTimeline returns nil for any other source.
 	for _, s := range m.Sources {
 		if s == m.Chosen || s.Last <= m.Choice.ReplacedEnd {
 			continue
