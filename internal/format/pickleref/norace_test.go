@@ -1,0 +1,5 @@
+//go:build !race
+
+package pickleref
+
+const raceEnabled = false
