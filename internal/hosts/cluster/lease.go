@@ -118,8 +118,10 @@ func (t *Tenure) renew() error {
 
 // describe updates the stored description of the leader if it has changed.
 func (t *Tenure) describe(ctx context.Context) error {
-	t.describing.Lock()
-	defer t.describing.Unlock()
+	if err := t.describing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer t.describing.Release(1)
 	me := t.r.Me()
 	if t.isRepeatingLocked() { // me may already have the digest of the next term
 		return nil

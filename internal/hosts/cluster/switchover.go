@@ -122,8 +122,11 @@ func (t *Tenure) yieldIfStuck() {
 func (t *Tenure) probeElection(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, t.lease.duration())
 	defer cancel()
-	t.describing.Lock()
-	defer t.describing.Unlock()
+	defer context.AfterFunc(t.life, cancel)() // resign must not wait for this request
+	if err := t.describing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer t.describing.Release(1)
 	if t.ctx.Err() != nil { // the term is ending anyway, and its final description must stand
 		return nil
 	}

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
@@ -24,8 +26,8 @@ type Tenure struct {
 	previous Leader // the leader of the previous term
 	chosen   bool   // this host was forced or named to lead, other than as a stand-in for a faulty one
 
-	describing sync.Mutex // guards me, and is held while it is stored
-	me         Host       // as stored in the election service
+	describing *semaphore.Weighted // guards me, and is held while it is stored; that request may hang
+	me         Host                // as stored in the election service
 
 	// These fields belong to renewLoop while it runs.
 	stuckSince     time.Time // since when commits are impossible, or zero
@@ -81,7 +83,8 @@ var errNotLeader = errors.New("this host is no longer the leader")
 func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	t := &Tenure{
 		r: r, term: term, number: term.Number(), since: time.Now(), previous: last, me: r.Me(),
-		done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64),
+		describing: semaphore.NewWeighted(1),
+		done:       make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64),
 	}
 	r.cancelStaleForce(last) // an operator may have forced this host since it was checked
 	t.me.Failure = last.Failure
@@ -128,8 +131,8 @@ const maxFailure = 2000
 func (t *Tenure) resign(cause, failure error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.life), requestTimeout)
 	defer cancel()
-	t.describing.Lock()
-	defer t.describing.Unlock()
+	_ = t.describing.Acquire(context.WithoutCancel(ctx), 1) // all other requests have ended with t.life
+	defer t.describing.Release(1)
 	served := t.isServing()
 	me, next := t.me, ""
 	current := t.r.cfg.Host()
