@@ -280,21 +280,22 @@ func (h *host) followDatabases(ctx context.Context) {
 
 // removalByRestarts returns this host's file if it only removes mirrors, and all other running hosts have restarted with
 // it. They no longer export those mirrors, and cannot lead with their digest, so no host would serve. Otherwise it returns nil.
-// A witness with the old file does not count, because it neither exports nor leads, and follows the next leader.
+// A witness with another file does not count, because it neither exports nor leads, and follows the next leader.
 func (h *host) removalByRestarts() *config.Config {
+	others := slices.DeleteFunc(slices.Clone(h.runner.Status().Hosts), func(v cluster.Host) bool { return v.Name == h.name })
 	own := sortedDigest(h.cfg.Load())
-	others := slices.DeleteFunc(slices.Clone(h.runner.Status().Hosts), func(v cluster.Host) bool {
-		isOldWitness := v.NeverLeads && len(v.Lends) == 0 && v.SortedConfig == own
-		return v.Name == h.name || isOldWitness
-	})
-	allHave := func(cfg *config.Config) bool {
+	if !slices.ContainsFunc(others, func(v cluster.Host) bool { return v.SortedConfig != own }) {
+		return nil // the usual case, which must not wait for the disk with the file
+	}
+	file, err := h.loadDatabases(func(cfg *config.Config) bool {
 		digest := sortedDigest(cfg)
-		return !slices.ContainsFunc(others, func(v cluster.Host) bool { return v.SortedConfig != digest })
-	}
-	if allHave(h.cfg.Load()) { // the usual case, which must not wait for the disk with the file
-		return nil
-	}
-	file, err := h.loadDatabases(allHave)
+		hasFile := func(v cluster.Host) bool { return v.SortedConfig == digest }
+		objects := func(v cluster.Host) bool {
+			isWitness := v.NeverLeads && len(v.Lends) == 0
+			return !hasFile(v) && !isWitness
+		}
+		return slices.ContainsFunc(others, hasFile) && !slices.ContainsFunc(others, objects)
+	})
 	if err != nil {
 		return nil
 	}
