@@ -3,6 +3,7 @@ package cluster
 // A leader changes its set of mirrors between two of its own terms. The other hosts then follow its digest (rule H29).
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +13,7 @@ import (
 // the election service could not elect this host again.
 func (t *Tenure) Repeat(ctx context.Context, decided func()) error {
 	if err := t.probeElection(ctx); err != nil {
-		return fmt.Errorf("no new term could begin now: %w", err)
+		return fmt.Errorf("no new term could begin now: %w", cmp.Or(context.Cause(t.ctx), err))
 	}
 	if err := context.Cause(t.ctx); err != nil {
 		return fmt.Errorf("the term is ending: %w", err)

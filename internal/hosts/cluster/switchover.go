@@ -173,6 +173,9 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 		return err
 	}
 	if err := t.probeElection(ctx); err != nil {
+		if t.life.Err() != nil {
+			return &TakenError{Leader: r.Status().Leader}
+		}
 		return &storage.InvalidError{Op: "switchover", Reason: "no host could be elected now, so this one keeps leading: " + err.Error()}
 	}
 	t.end(&switchoverError{next: to.Name, requested: true})
