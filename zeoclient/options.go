@@ -78,8 +78,7 @@ type Options struct {
 	// collection (pack-gc false), which the protocol does not reveal. It lets
 	// [Storage.Pack] accept a pack that only removes old revisions. A mirror
 	// refuses a pack with GC if a full backend has this option, and another
-	// backend lacks it. It refuses undo once it has promoted a backend that kept
-	// the garbage of such a pack.
+	// backend that is not a spare lacks it.
 	NoPackGC bool
 	// Label, if set, identifies the client in the server's log.
 	Label string
