@@ -43,7 +43,7 @@ func pageIsTruthfulOverHTTPS(t *testing.T, b *browser) {
 	visit{b, s, strings.Replace(s.address, "http:", "https:", 1) + "/"}.checkAll()
 }
 
-// pageIsTruthfulBehindProxy uses a proxy that adds HTTPS and a prefix, and buffers responses as nginx does by default.
+// pageIsTruthfulBehindProxy uses a proxy that adds HTTPS and a prefix, and buffers requests and responses as nginx does by default.
 func pageIsTruthfulBehindProxy(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{Token: visitToken}, "disk1", "disk2")
 	target, err := url.Parse(s.address)
@@ -52,7 +52,14 @@ func pageIsTruthfulBehindProxy(t *testing.T, b *browser) {
 	}
 	quiet := log.New(io.Discard, "", 0)
 	proxy := httptest.NewUnstartedServer(http.StripPrefix("/zeoraid", &httputil.ReverseProxy{
-		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(target) },
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.SetURL(target)
+			// The first flush of a response closes the request's body. A transport that still reads it aborts the response.
+			if r.Out.Body != nil {
+				body, _ := io.ReadAll(r.Out.Body) // the transport rejects a short one
+				r.Out.Body = io.NopCloser(bytes.NewReader(body))
+			}
+		},
 		Transport: &http.Transport{DisableKeepAlives: true},
 		ErrorLog:  quiet,
 		ModifyResponse: func(r *http.Response) error {
