@@ -59,10 +59,6 @@ func TestLargeCompressedRecordIsScannedWithoutExpandingIt(t *testing.T) {
 	const tail = "X\x04\x00\x00\x00lastC\x08\x00\x00\x00\x00\x00\x00\x00\x02Qu."
 	length := string(binary.LittleEndian.AppendUint32(nil, size))
 	filler := strings.Repeat("x", 128)
-	limit := uint64(size / 2)
-	if raceEnabled {
-		limit = size * 3 / 4
-	}
 	for name, record := range map[string][]byte{
 		"one string":   compressParts(head+"B"+length, filler, size/128, tail),
 		"one line":     compressParts(head+"V", filler, size/128, "\n"+tail),
@@ -75,7 +71,7 @@ func TestLargeCompressedRecordIsScannedWithoutExpandingIt(t *testing.T) {
 		if err != nil || !slices.Equal(oids, []storage.OID{1, 2}) {
 			t.Errorf("%s: got %v, %v", name, oids, err)
 		}
-		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > limit {
+		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > size/2 {
 			t.Errorf("%s: the scan allocates %d bytes", name, allocated)
 		}
 		if key := Name(record, 2); key != "last" {

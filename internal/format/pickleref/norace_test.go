@@ -1,5 +1,0 @@
-//go:build !race
-
-package pickleref
-
-const raceEnabled = false
