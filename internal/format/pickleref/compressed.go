@@ -26,32 +26,64 @@ func Plain(record []byte) ([]byte, error) {
 
 // Prefix is like [Plain], but stops decompressing after limit bytes. Only a shorter result has passed zlib's checksum.
 // A record that is not compressed is returned whole.
-func Prefix(record []byte, limit int) ([]byte, error) { return prefix(record, limit, false) }
+func Prefix(record []byte, limit int) ([]byte, error) {
+	return new(inflater).prefix(record, limit, false)
+}
+
+// inflater decompresses one record at a time. It reuses zlib's 40 kB of state, which cost more than a usual record.
+type inflater struct{ zlib io.Reader }
 
 // prefix is like Prefix. If cut is set, record may itself be a prefix, and the result is what can be
 // decompressed. Otherwise a truncated stream is an error, because its checksum was not verified.
-func prefix(record []byte, limit int, cut bool) ([]byte, error) {
+func (z *inflater) prefix(record []byte, limit int, cut bool) ([]byte, error) {
 	if !isCompressed(record) {
 		return record, nil
 	}
-	in, err := inflate(record, limit)
+	source := bytes.NewReader(record[len(compressed):])
+	defer source.Reset(nil) // z must not keep the record from being collected
+	in, err := z.inflate(source, limit)
 	if err != nil {
 		return nil, err
 	}
-	out, err := io.ReadAll(in)
+	out, err := expand(in, len(record))
 	if err != nil && !(cut && errors.Is(err, io.ErrUnexpectedEOF)) {
 		return nil, damaged(err)
 	}
 	return out, nil
 }
 
-// inflate returns a reader of the first limit bytes that a compressed record expands to.
-func inflate(record []byte, limit int) (*io.LimitedReader, error) {
-	in, err := zlib.NewReader(bytes.NewReader(record[len(compressed):]))
+// expand reads in to its end, into a buffer that starts with the given size and doubles up to the limit.
+// [io.ReadAll] would copy the result once more, also the prefix that a scan of a large record discards.
+func expand(in *io.LimitedReader, initial int) ([]byte, error) {
+	var out []byte
+	for {
+		if len(out) == cap(out) && in.N > 0 {
+			more := min(max(len(out), initial), int(in.N))
+			out = append(make([]byte, 0, len(out)+more), out...)
+		}
+		n, err := in.Read(out[len(out):cap(out)])
+		out = out[:len(out)+n]
+		if err == io.EOF {
+			return out, nil
+		}
+		if err != nil {
+			return out, err
+		}
+	}
+}
+
+// inflate returns a reader of the first limit bytes that source expands to.
+func (z *inflater) inflate(source io.Reader, limit int) (*io.LimitedReader, error) {
+	var err error
+	if used, ok := z.zlib.(zlib.Resetter); ok {
+		err = used.Reset(source, nil)
+	} else {
+		z.zlib, err = zlib.NewReader(source)
+	}
 	if err != nil {
 		return nil, damaged(err)
 	}
-	return &io.LimitedReader{R: in, N: int64(limit)}, nil
+	return &io.LimitedReader{R: z.zlib, N: int64(limit)}, nil
 }
 
 func damaged(cause error) error {

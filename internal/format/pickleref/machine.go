@@ -66,6 +66,8 @@ type machine struct {
 	omitted bool // the record has a weak or cross-database reference
 	anyID   bool // accept persistent ids of any form
 
+	inflater inflater
+
 	databases []string // the names for foreign
 	classes   []uint32 // their classes, as the end of a tuple
 	database  string   // the last name, which most references repeat
@@ -79,7 +81,7 @@ type machine struct {
 
 // init prepares the machine for a record. It reuses the memory of an earlier run.
 func (m *machine) init(stored []byte) error {
-	record, err := Prefix(stored, maxInflated)
+	record, err := m.inflater.prefix(stored, maxInflated, false)
 	m.stream = nil
 	if len(record) == maxInflated && isCompressed(stored) {
 		record = nil

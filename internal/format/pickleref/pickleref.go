@@ -82,7 +82,7 @@ func (s *Scanner) Omitted() bool { return s.m.omitted }
 // pickle is malformed or refers to a persistent class.
 func Class(record []byte) (module, name string, err error) {
 	var m machine
-	if record, err = prefix(record, maxInflated, true); err != nil { // a prefix may be enough
+	if record, err = m.inflater.prefix(record, maxInflated, true); err != nil { // a prefix may be enough
 		return "", "", err
 	}
 	if err := m.init(record); err != nil {

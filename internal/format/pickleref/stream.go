@@ -2,6 +2,7 @@ package pickleref
 
 import (
 	"bufio"
+	"bytes"
 	"io"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
@@ -24,7 +25,8 @@ type stream struct {
 }
 
 func newStream(record []byte) (*stream, error) {
-	inflated, err := inflate(record, maxRecord+1)
+	source := bytes.NewReader(record[len(compressed):])
+	inflated, err := new(inflater).inflate(source, maxRecord+1)
 	if err != nil {
 		return nil, err
 	}

@@ -86,3 +86,30 @@ func TestLargeCompressedRecordIsScannedWithoutExpandingIt(t *testing.T) {
 		}
 	}
 }
+
+func TestScannerReusesItsDecompressorAlsoAfterDamage(t *testing.T) {
+	record := compressParts("\x80\x03cmodule\nClass\n.\x80\x03", "", 0, "C\x08\x00\x00\x00\x00\x00\x00\x00\x01Q.")
+	var s Scanner
+	scan := func() {
+		if oids, err := s.StrictReferences(nil, record); err != nil || !slices.Equal(oids, []storage.OID{1}) {
+			t.Fatalf("got %v, %v", oids, err)
+		}
+	}
+	for length := len(compressed); length < len(record); length++ {
+		if _, err := s.StrictReferences(nil, record[:length]); err == nil {
+			t.Errorf("nothing is wrong with its first %d bytes", length)
+		}
+		scan()
+	}
+
+	const scans = 1000
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range scans {
+		scan()
+	}
+	runtime.ReadMemStats(&after)
+	if each := (after.TotalAlloc - before.TotalAlloc) / scans; each > 4<<10 {
+		t.Errorf("a scan of %d bytes allocates %d", len(record), each)
+	}
+}
