@@ -31,11 +31,15 @@ func (s *session) isRewritten(ctx context.Context) (bool, error) {
 	return c.Rewritten, err
 }
 
-// askCoverage returns the zero value for a backend that keeps no sums.
+// askCoverage returns the zero value for a backend that keeps no sums. It also updates s.coverage, so that
+// the first reads after a start come from the most trusted backend (rule R9).
 func (s *session) askCoverage(ctx context.Context) (sumkeeper.Coverage, error) {
 	c, err := s.storage.Coverage(ctx)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return sumkeeper.Coverage{}, nil
+	}
+	if err == nil {
+		s.coverage.Store(&c)
 	}
 	return c, err
 }

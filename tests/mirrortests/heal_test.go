@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,7 +37,8 @@ type adoption struct {
 
 type checkedState struct {
 	peers      heal.Peers
-	uncompared bool // no adoption changes it
+	uncompared bool          // no adoption changes it
+	latency    time.Duration // of the next call of Coverage
 	adoptions  []adoption
 	resyncs    int
 	rotten     raidstorage.TID             // iterations yield other data for this transaction
@@ -68,6 +70,9 @@ func (d *checkedDisk) read(ctx context.Context) error {
 }
 
 func (d *checkedDisk) Coverage(context.Context) (sumkeeper.Coverage, error) {
+	var latency time.Duration
+	d.set(func(s *checkedState) { latency, s.latency = s.latency, 0 })
+	time.Sleep(latency)
 	return sumkeeper.Coverage{Bytes: 4, Covered: 3, UncomparedImport: d.get().uncompared}, nil
 }
 
@@ -221,6 +226,31 @@ func TestRepairDuringTheStartWaitsOnlyForOpeningBackends(t *testing.T) {
 		}
 		w.Start()
 		wantSame(t, "answers", answers, [2]string{"b2:true b2:true", ""})
+	})
+}
+
+// Without rule R9: Just after a start, a backend that no comparison has seen answers, because the poll of the other is late.
+func TestFirstReadAfterAStartComesFromTheComparedBackend(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		disks := w.checkedDisks()
+		m := w.Start()
+		w.MustCommit(m, 1, "data")
+		disks[0].set(func(s *checkedState) { s.uncompared = true })
+		for range 30 { // the poll races with the start
+			wantSame(t, "close", m.Close(), nil)
+			disks[1].set(func(s *checkedState) { s.latency = 20 * time.Millisecond })
+			m = w.Start()
+			hasShare := m.Status().Backends[1].Checked != nil
+			var answered atomic.Bool
+			disks[0].onReads(func(context.Context) error {
+				answered.Store(true)
+				return nil
+			})
+			_, err := raidstorage.Load(t.Context(), m, 1)
+			wantSame(t, "load", err, nil)
+			wantSame(t, "the uncompared backend has answered", answered.Load(), false)
+			wantSame(t, "the status has the checked share", hasShare, true)
+		}
 	})
 }
 
