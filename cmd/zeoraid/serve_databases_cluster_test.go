@@ -98,6 +98,12 @@ func (c *hostedCluster) installShop(keys string) {
 	writeText(c.t, c.conf, text+"</raidstorage>\n"+c.base)
 }
 
+// addBlog adds the mirror blog to the file. Its only backend is on the named host.
+func (c *hostedCluster) addBlog(host string) {
+	backend := "<filestorage a>\nhost " + host + "\npath " + c.dir + "/blog.fs\n</filestorage>\n"
+	addKey(c.t, c.conf, "</cluster>", "<raidstorage blog>\nstate-dir $(STATE)-blog\n"+backend+"</raidstorage>")
+}
+
 func (c *hostedCluster) reload(host string, status int, text string, flags ...string) {
 	c.t.Helper()
 	runExpecting(c.t, status, text, append([]string{"reload", "-admin", c.ports[host+" admin"]}, flags...)...)
@@ -277,7 +283,7 @@ func TestStandbyFollowsALeaderThatWasLostInTheNextTerm(t *testing.T) {
 }
 
 // addWitness adds and starts host three, which has no backend and never leads.
-func (c *hostedCluster) addWitness(ip string) {
+func (c *hostedCluster) addWitness(ip string) *runningHost {
 	var listeners []net.Listener
 	for _, what := range []string{"zeo", "admin", "members"} {
 		l, err := net.Listen("tcp", ip+":0")
@@ -293,17 +299,41 @@ func (c *hostedCluster) addWitness(ip string) {
 	writeText(c.t, c.conf, c.base)
 	c.reload("one", exitClean, "add host three")
 	c.two.awaitLog("following the agreed configuration")
-	c.start("three", func(*daemon.Options) {}).awaitLog("serving clients through the leader")
+	return c.startWitness()
 }
 
-// Host one no longer exports the backend that host two needs, and cannot lead with its new file.
+func (c *hostedCluster) startWitness() *runningHost {
+	witness := c.start("three", nil)
+	witness.awaitLog("following the leader")
+	return witness
+}
+
 func TestRemovalCompletesIfTheLeaderRestartsInsteadOfTheReload(t *testing.T) {
 	c := newHostedCluster(t, 155)
 	c.addWitness("127.44.0.155")
 	c.installShop("start-quorum 2")
 	c.reload("one", exitClean, "add storage shop")
 	c.awaitShop("two", true)
-	writeText(t, c.conf, c.base)
+	c.removeShopByRestartingTheLeader()
+}
+
+func TestWitnessWithAThirdFileBlocksNoRemovalByRestarts(t *testing.T) {
+	c := newHostedCluster(t, 156)
+	witness := c.addWitness("127.44.0.156")
+	c.installShop("start-quorum 2")
+	c.reload("one", exitClean, "add storage shop")
+	c.awaitShop("two", true)
+	witness.stop()
+	c.addBlog("one")
+	c.startWitness()
+	c.removeShopByRestartingTheLeader()
+}
+
+// removeShopByRestartingTheLeader expects that host two completes the removal. Host one no longer exports the backend
+// that host two needs for shop, and cannot lead with its new file.
+func (c *hostedCluster) removeShopByRestartingTheLeader() {
+	c.t.Helper()
+	writeText(c.t, c.conf, c.base)
 	c.one.stop()
 	c.two.awaitLog("takeover started")
 	c.startOne()
@@ -320,7 +350,7 @@ func TestClusterChangesNoDatabasesUnlessANewTermCanStart(t *testing.T) {
 	setRootOf(t, c.ports["one zeo"], "shop", "ordered")
 	unmount(t, filepath.Dir(c.file("one")))
 	unmount(t, filepath.Dir(c.file("two")))
-	addKey(t, c.conf, "</cluster>", "<raidstorage blog>\nstate-dir $(STATE)-blog\n<filestorage a>\nhost one\npath "+c.dir+"/blog.fs\n</filestorage>\n</raidstorage>")
+	c.addBlog("one")
 	c.reload("one", exitFindings, "the change needs a new term, which could not start")
 	writeText(t, c.conf, c.base)
 	c.etcdOfOne.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Describe"} }) // etcd is full
