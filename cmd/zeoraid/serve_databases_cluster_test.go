@@ -342,6 +342,35 @@ func (c *hostedCluster) removeShopByRestartingTheLeader() {
 	c.wantFree("one", "two")
 }
 
+// The operator takes the edit back during the outage. Without blog, host two could not have led either.
+func TestFailedTakeoverRemovesNoDatabaseWhileARemainingOneCannotStart(t *testing.T) {
+	c := newHostedCluster(t, 157)
+	witness := c.addWitness("127.44.0.157")
+	c.installShop("start-quorum 2")
+	c.addBlog("two")
+	original := readText(t, c.conf)
+	c.reload("one", exitClean, "add storage blog")
+	c.awaitShop("two", true)
+	witness.stop()
+	c.installShop("start-quorum 2")
+	c.startWitness()
+	c.one.stop()
+	awaitCondition(t, "the expiry of the heartbeat of host one", func() bool {
+		hosts, err := c.election.Hosts(t.Context())
+		return err == nil && !slices.ContainsFunc(hosts, func(h cluster.Host) bool { return h.Name == "one" })
+	})
+	attempts := func() int { return strings.Count(c.two.log.String(), "takeover started") }
+	before := attempts()
+	awaitCondition(t, "a whole attempt to lead", func() bool { return attempts() > before+1 })
+
+	writeText(t, c.conf, original)
+	c.startOne()
+	c.awaitShop("two", true)
+	if !isServed(t, c.ports["two zeo"], "blog") {
+		t.Error("storage blog has been removed")
+	}
+}
+
 // A term that does not start would end the service of the healthy databases.
 func TestClusterChangesNoDatabasesUnlessANewTermCanStart(t *testing.T) {
 	c := newHostedCluster(t, 149)

@@ -281,7 +281,8 @@ func (h *host) followDatabases(ctx context.Context) {
 // removalByRestarts returns this host's file if it only removes mirrors, and all other running hosts have restarted with
 // it. They no longer export those mirrors, and cannot lead with their digest, so no host would serve. Otherwise it returns nil.
 // A witness with another file does not count, because it neither exports nor leads, and follows the next leader.
-func (h *host) removalByRestarts() *config.Config {
+// failed names the mirrors that did not start. The file must remove them all, or this host could not lead with it either.
+func (h *host) removalByRestarts(failed []string) *config.Config {
 	others := slices.DeleteFunc(slices.Clone(h.runner.Status().Hosts), func(v cluster.Host) bool { return v.Name == h.name })
 	own := sortedDigest(h.cfg.Load())
 	if !slices.ContainsFunc(others, func(v cluster.Host) bool { return v.SortedConfig != own }) {
@@ -299,7 +300,9 @@ func (h *host) removalByRestarts() *config.Config {
 	if err != nil {
 		return nil
 	}
-	if change := changedDatabases(h.cfg.Load(), file); len(change.removed) == 0 || len(change.added) > 0 {
+	change := changedDatabases(h.cfg.Load(), file)
+	remains := func(name string) bool { return mirrorNamed(file, name) != nil }
+	if len(change.removed) == 0 || len(change.added) > 0 || slices.ContainsFunc(failed, remains) {
 		return nil
 	}
 	return file

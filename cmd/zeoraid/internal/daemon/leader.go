@@ -38,7 +38,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	}()
 	opened, err := h.openTurn(ctx, current)
 	if err != nil {
-		changes.next.Store(h.removalByRestarts())
+		changes.next.Store(h.removalByRestarts(failedStorages(err)))
 		return err
 	}
 	defer func() { err = errors.Join(err, opened.Close()) }()
