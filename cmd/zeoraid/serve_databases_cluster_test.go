@@ -30,6 +30,7 @@ type hostedCluster struct {
 	one, two   *runningHost
 	bystanders []*bystander
 	etcdOfOne  *clustertest.Election
+	etcdOfTwo  *clustertest.Election
 
 	oldFile   atomic.Bool            // host two still has the file of its start
 	failsNext atomic.Bool            // host one cannot take the leader lock
@@ -56,7 +57,9 @@ func (e observedElection) Take(ctx context.Context, host cluster.Host, after uin
 func newHostedCluster(t *testing.T, n int) *hostedCluster {
 	c := &hostedCluster{shopSite: newShopSite(t, n)}
 	c.startOne()
+	c.etcdOfTwo = c.election.Another()
 	c.two = c.start("two", func(o *daemon.Options) {
+		o.Election = func(*config.Cluster) (cluster.Election, error) { return c.etcdOfTwo, nil }
 		load := o.Load
 		first, err := load()
 		c.must(err)
@@ -82,6 +85,13 @@ func (c *hostedCluster) startOne() {
 		c.etcdOfOne = c.election.Another()
 		o.Election = func(*config.Cluster) (cluster.Election, error) { return observedElection{c.etcdOfOne, c}, nil }
 	})
+}
+
+// stopOneBeforeTheTakeover keeps host two from opening the backends of host one while that host shuts down.
+func (c *hostedCluster) stopOneBeforeTheTakeover() {
+	c.etcdOfTwo.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take"} })
+	c.one.stop()
+	c.etcdOfTwo.On(nil)
 }
 
 func (c *hostedCluster) file(host string) string {
@@ -334,7 +344,7 @@ func TestWitnessWithAThirdFileBlocksNoRemovalByRestarts(t *testing.T) {
 func (c *hostedCluster) removeShopByRestartingTheLeader() {
 	c.t.Helper()
 	writeText(c.t, c.conf, c.base)
-	c.one.stop()
+	c.stopOneBeforeTheTakeover()
 	c.two.awaitLog("takeover started")
 	c.startOne()
 	c.awaitShop("two", false)
@@ -354,7 +364,7 @@ func TestFailedTakeoverRemovesNoDatabaseWhileARemainingOneCannotStart(t *testing
 	witness.stop()
 	c.installShop("start-quorum 2")
 	c.startWitness()
-	c.one.stop()
+	c.stopOneBeforeTheTakeover()
 	awaitCondition(t, "the expiry of the heartbeat of host one", func() bool {
 		hosts, err := c.election.Hosts(t.Context())
 		return err == nil && !slices.ContainsFunc(hosts, func(h cluster.Host) bool { return h.Name == "one" })
