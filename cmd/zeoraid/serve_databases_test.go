@@ -273,7 +273,7 @@ func TestRefusedDatabaseChangesNothing(t *testing.T) {
 			h.install(shop)
 			return func() { h.install(old, shop) }
 		}},
-		"unfinished restore": {"a restore is unfinished", func(h *hoster, shop string) func() {
+		"unfinished restore": {"a restore is unfinished; it covers shop", func(h *hoster, shop string) func() {
 			h.install(shop)
 			writeText(h.t, h.dir+"/1-state/barrier.json", `{"id":"earlier","mirrors":["shop"]}`)
 			return func() { must(h.t, os.Remove(h.dir+"/1-state/barrier.json")) }

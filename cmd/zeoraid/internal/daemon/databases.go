@@ -90,7 +90,11 @@ func (d *daemon) describeDatabases(ctx context.Context, have, file *config.Confi
 		return nil, fmt.Errorf("look for an unfinished restore: %w", err)
 	}
 	if barrier.ID != "" || d.decisions.latest.Load().Active() {
-		return nil, refuseReload("no database can be added or removed while a restore is unfinished")
+		reason := "no database can be added or removed while a restore is unfinished"
+		if len(barrier.Mirrors) > 0 { // they may no longer be configured, so the status does not show them
+			reason += "; it covers " + strings.Join(barrier.Mirrors, ", ")
+		}
+		return nil, refuseReload("%s", reason)
 	}
 	for _, name := range c.added {
 		lines = append(lines, "add storage "+name)
