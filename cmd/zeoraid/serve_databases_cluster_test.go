@@ -88,10 +88,11 @@ func (c *hostedCluster) startOne() {
 }
 
 // stopOneBeforeTheTakeover keeps host two from opening the backends of host one while that host shuts down.
-func (c *hostedCluster) stopOneBeforeTheTakeover() {
+// The election of host two then has the given faults, which may be nil.
+func (c *hostedCluster) stopOneBeforeTheTakeover(faults func(call string) clustertest.Fault) {
 	c.etcdOfTwo.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take"} })
 	c.one.stop()
-	c.etcdOfTwo.On(nil)
+	c.etcdOfTwo.On(faults)
 }
 
 func (c *hostedCluster) file(host string) string {
@@ -344,7 +345,7 @@ func TestWitnessWithAThirdFileBlocksNoRemovalByRestarts(t *testing.T) {
 func (c *hostedCluster) removeShopByRestartingTheLeader() {
 	c.t.Helper()
 	writeText(c.t, c.conf, c.base)
-	c.stopOneBeforeTheTakeover()
+	c.stopOneBeforeTheTakeover(nil)
 	c.two.awaitLog("takeover started")
 	c.startOne()
 	c.awaitShop("two", false)
@@ -352,19 +353,30 @@ func (c *hostedCluster) removeShopByRestartingTheLeader() {
 	c.wantFree("one", "two")
 }
 
-// The operator takes the edit back during the outage. Without blog, host two could not have led either.
 func TestFailedTakeoverRemovesNoDatabaseWhileARemainingOneCannotStart(t *testing.T) {
-	c := newHostedCluster(t, 157)
-	witness := c.addWitness("127.44.0.157")
-	c.installShop("start-quorum 2")
+	newHostedCluster(t, 157).revertRemovalDuringAnOutage("127.44.0.157", "start-quorum 2", nil)
+}
+
+// An unfinished restore is another such cause.
+func TestFailedTakeoverRemovesNoDatabaseIfNoMirrorIsToBlame(t *testing.T) {
+	failsReads := func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "ReadNote"} }
+	newHostedCluster(t, 159).revertRemovalDuringAnOutage("127.44.0.159", "", failsReads)
+}
+
+// revertRemovalDuringAnOutage removes blog from the file, and takes that back while host two fails to lead for another
+// reason: the keys of shop, or the faults of its election.
+func (c *hostedCluster) revertRemovalDuringAnOutage(witnessIP, keys string, faults func(call string) clustertest.Fault) {
+	t := c.t
+	witness := c.addWitness(witnessIP)
+	c.installShop(keys)
 	c.addBlog("two")
 	original := readText(t, c.conf)
 	c.reload("one", exitClean, "add storage blog")
 	c.awaitShop("two", true)
 	witness.stop()
-	c.installShop("start-quorum 2")
+	c.installShop(keys)
 	c.startWitness()
-	c.stopOneBeforeTheTakeover()
+	c.stopOneBeforeTheTakeover(faults)
 	awaitCondition(t, "the expiry of the heartbeat of host one", func() bool {
 		hosts, err := c.election.Hosts(t.Context())
 		return err == nil && !slices.ContainsFunc(hosts, func(h cluster.Host) bool { return h.Name == "one" })
@@ -374,6 +386,7 @@ func TestFailedTakeoverRemovesNoDatabaseWhileARemainingOneCannotStart(t *testing
 	awaitCondition(t, "a whole attempt to lead", func() bool { return attempts() > before+1 })
 
 	writeText(t, c.conf, original)
+	c.etcdOfTwo.On(nil)
 	c.startOne()
 	c.awaitShop("two", true)
 	if !isServed(t, c.ports["two zeo"], "blog") {

@@ -281,7 +281,7 @@ func (h *host) followDatabases(ctx context.Context) {
 // removalByRestarts returns this host's file if it only removes mirrors, and all other running hosts have restarted with
 // it. They no longer export those mirrors, and cannot lead with their digest, so no host would serve. Otherwise it returns nil.
 // A witness with another file does not count, because it neither exports nor leads, and follows the next leader.
-// failed names the mirrors that did not start. The file must remove them all, or this host could not lead with it either.
+// failed names the mirrors that did not start. Their removal must be the remedy, so there must be some, and none may remain.
 func (h *host) removalByRestarts(failed []string) *config.Config {
 	others := slices.DeleteFunc(slices.Clone(h.runner.Status().Hosts), func(v cluster.Host) bool { return v.Name == h.name })
 	own := sortedDigest(h.cfg.Load())
@@ -300,9 +300,9 @@ func (h *host) removalByRestarts(failed []string) *config.Config {
 	if err != nil {
 		return nil
 	}
-	change := changedDatabases(h.cfg.Load(), file)
+	added := changedDatabases(h.cfg.Load(), file).added
 	remains := func(name string) bool { return mirrorNamed(file, name) != nil }
-	if len(change.removed) == 0 || len(change.added) > 0 || slices.ContainsFunc(failed, remains) {
+	if len(added) > 0 || len(failed) == 0 || slices.ContainsFunc(failed, remains) {
 		return nil
 	}
 	return file
