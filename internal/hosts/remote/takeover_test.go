@@ -178,6 +178,14 @@ func TestRejoinDoesNotWalkThePackedLog(t *testing.T) {
 		if _, err := mirrorfixture.Commit(m, 1<<30, storagetest.Pickled("missed")); err != nil {
 			t.Fatal(err)
 		}
+		// The sample of blobs begins some seconds after a start. On a busy machine, its loads would be counted.
+		if err := m.Close(); err != nil {
+			t.Fatal(err)
+		}
+		m = c.lead()
+		if state := m.Status().Backends[1].State; state != raidstorage.StateDisabled {
+			t.Fatalf("the backend is %v before its rejoin", state)
+		}
 		c.hosts[0].reset()
 		c.hosts[1].reset()
 		if err := m.Recover(t.Context(), name); err != nil {
