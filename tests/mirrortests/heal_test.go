@@ -229,7 +229,7 @@ func TestRepairDuringTheStartWaitsOnlyForOpeningBackends(t *testing.T) {
 	})
 }
 
-// Without rule R9: Just after a start, a backend that no comparison has seen answers, because the poll of the other is late.
+// The poll of the compared backend is late, and rule R9 must not depend on it.
 func TestFirstReadAfterAStartComesFromTheComparedBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		disks := w.checkedDisks()
