@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
@@ -98,7 +99,11 @@ func (r *protRun) replaceBlobOnAll() protChange {
 	c := r.changeBlob(b, now, r.full()...)
 	read := func() {
 		got, err := mirrorfixture.ReadBlob(r.m.OpenBlob(r.ctx, b.oid, b.tid))
-		if r.backup != nil || r.follower != "" || err != nil || got != string(now) {
+		isAsRuled := err == nil && got == string(now)
+		if len(now) == len(b.data) { // rule Q2 takes that for damage
+			isAsRuled = got == "" && errtype.Is[*raidstorage.CorruptError](err)
+		}
+		if r.backup != nil || r.follower != "" || !isAsRuled {
 			r.wantBlob(b)
 		}
 	}
