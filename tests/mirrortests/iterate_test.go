@@ -7,6 +7,7 @@ import (
 	"io"
 	"iter"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -443,6 +444,105 @@ func TestRecordsResumeOnABackendThatWasPackedMeanwhile(t *testing.T) {
 			t.Errorf("the log is %v, %v", log, err)
 		}
 	})
+}
+
+// reversed has the records of each transaction in the opposite order, as after a round trip through RelStorage.
+type reversed struct{ raidstorage.Storage }
+
+func (s reversed) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	return func(yield func(*raidstorage.Transaction, error) bool) {
+		for txn, err := range s.Storage.Iterate(ctx, from, through) {
+			if err == nil {
+				txn.Records = backward(txn.Records)
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+}
+
+func backward(records iter.Seq2[raidstorage.Record, error]) iter.Seq2[raidstorage.Record, error] {
+	return func(yield func(raidstorage.Record, error) bool) {
+		var all []raidstorage.Record
+		for r, err := range records {
+			if err != nil {
+				yield(r, err)
+				return
+			}
+			r.Data = slices.Clone(r.Data)
+			all = append(all, r)
+		}
+		for _, r := range slices.Backward(all) {
+			if !yield(r, nil) {
+				return
+			}
+		}
+	}
+}
+
+// failsAtThirdRecord cannot read more than two records of a transaction.
+type failsAtThirdRecord struct{ raidstorage.Storage }
+
+func (s failsAtThirdRecord) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	return func(yield func(*raidstorage.Transaction, error) bool) {
+		for txn, err := range s.Storage.Iterate(ctx, from, through) {
+			if err == nil {
+				txn.Records = firstTwo(txn.Records)
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+}
+
+func firstTwo(records iter.Seq2[raidstorage.Record, error]) iter.Seq2[raidstorage.Record, error] {
+	return func(yield func(raidstorage.Record, error) bool) {
+		count := 0
+		for r, err := range records {
+			if count++; count > 2 {
+				r, err = raidstorage.Record{}, errors.New("bad sector")
+			}
+			if !yield(r, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
+// Otherwise a client gets a record twice, and a backup lacks another.
+func TestRecordsResumeOnABackendWithAnotherOrder(t *testing.T) {
+	type iterate func(*raidstorage.Mirror, context.Context, raidstorage.TID, raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error]
+	for name, iterate := range map[string]iterate{
+		"for a client": (*raidstorage.Mirror).Iterate, "for a backup": (*raidstorage.Mirror).IterateVerified,
+	} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				w.Config.ReadPolicy = raidstorage.PrimaryFirst
+				w.Config.Backends[0].Open = func(context.Context) (raidstorage.Storage, error) {
+					return failsAtThirdRecord{w.Disks[0].Another("b1")}, nil
+				}
+				w.Config.Backends[1].Open = func(context.Context) (raidstorage.Storage, error) {
+					return reversed{w.Disks[1].Another("b2")}, nil
+				}
+				m := w.Start()
+				storagetest.Commit(t, m, map[raidstorage.OID]string{1: "a", 2: "b", 3: "c"})
+				var oids []raidstorage.OID
+				for txn, err := range iterate(m, t.Context(), 0, raidstorage.MaxTID) {
+					wantSame(t, "error of the log", err, nil)
+					for r, err := range txn.Records {
+						wantSame(t, "error of a record", err, nil)
+						oids = append(oids, r.OID)
+					}
+				}
+				slices.Sort(oids)
+				if !slices.Equal(oids, []raidstorage.OID{1, 2, 3}) {
+					t.Errorf("the records are %v", oids)
+				}
+			})
+		})
+	}
 }
 
 // late is a live server that delays each record.

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -244,18 +245,15 @@ func (s *servedStorage) SearchLog(ctx context.Context, f txnsearch.Filter) iter.
 // meanwhile removed some of them.
 func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
-		done := 0
+		var done []storage.OID
 		pass := func(txn *storage.Transaction) error {
-			n := 0
-			for record, err := range txn.Records {
+			for record, err := range compare.RestOfRecords(txn.Records, done) {
 				if err != nil {
 					return err
 				}
-				if n++; n > done {
-					done++
-					if !yield(record, nil) {
-						break
-					}
+				done = append(done, record.OID)
+				if !yield(record, nil) {
+					break
 				}
 			}
 			return nil
@@ -269,7 +267,7 @@ func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) i
 				if err != nil {
 					return none, err
 				}
-				if again.Status != storage.StatusPacked || done == 0 && (txn.Status == again.Status || !loadhint.NeedsIntactRecords(ctx)) {
+				if again.Status != storage.StatusPacked || len(done) == 0 && (txn.Status == again.Status || !loadhint.NeedsIntactRecords(ctx)) {
 					return none, pass(again)
 				}
 			}
