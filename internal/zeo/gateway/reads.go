@@ -245,13 +245,13 @@ func (s *servedStorage) SearchLog(ctx context.Context, f txnsearch.Filter) iter.
 // meanwhile removed some of them.
 func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
-		var done []storage.OID
+		var done []compare.RecordKey
 		pass := func(txn *storage.Transaction) error {
 			for record, err := range compare.RestOfRecords(txn.Records, done) {
 				if err != nil {
 					return err
 				}
-				done = append(done, record.OID)
+				done = append(done, compare.KeyOf(record))
 				if !yield(record, nil) {
 					break
 				}
