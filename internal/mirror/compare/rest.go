@@ -27,10 +27,14 @@ func RestOfRecords(records iter.Seq2[storage.Record, error], done []RecordKey) i
 		for _, key := range done {
 			skips[key]++
 		}
+		resumed := make(map[storage.OID]bool) // the later records of such an oid must follow, because the last one counts
 		for r, err := range records {
-			if key := KeyOf(r); err == nil && skips[key] > 0 {
+			if key := KeyOf(r); err == nil && skips[key] > 0 && !resumed[r.OID] {
 				skips[key]--
-			} else if !yield(r, err) {
+				continue
+			}
+			resumed[r.OID] = true
+			if !yield(r, err) {
 				return
 			}
 		}

@@ -17,6 +17,7 @@ func TestRestOfRecordsEndsWithTheLastStateOfEachObject(t *testing.T) {
 		"another order":        {"a1 b1", "c1 b1 a1", "c1"},
 		"two undos":            {"a1 b1", "a1 b1 a2", "a2"},
 		"two undos, packed":    {"a1 b1", "b1 a2", "a2"},
+		"two undos, unpacked":  {"a2", "a1 a2", "a1 a2"},
 		"a state that returns": {"a1 a2", "a1 a2 a1", "a1"},
 	} {
 		var done []compare.RecordKey
