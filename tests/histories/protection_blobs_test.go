@@ -3,11 +3,12 @@ package histories_test
 // This file has the steps in which an operator changes a blob file.
 
 import (
+	"errors"
 	"os"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
@@ -101,7 +102,8 @@ func (r *protRun) replaceBlobOnAll() protChange {
 		got, err := mirrorfixture.ReadBlob(r.m.OpenBlob(r.ctx, b.oid, b.tid))
 		isAsRuled := err == nil && got == string(now)
 		if len(now) == len(b.data) { // rule Q2 takes that for damage
-			isAsRuled = got == "" && errtype.Is[*raidstorage.CorruptError](err)
+			refusal, ok := errors.AsType[*heal.ConfinedError](err)
+			isAsRuled = got == "" && ok && refusal.Unreadable
 		}
 		if r.backup != nil || r.follower != "" || !isAsRuled {
 			r.wantBlob(b)
