@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,17 +22,17 @@ import (
 func (p *Printer) Changes(ctx context.Context, tid storage.TID) error {
 	for txn, err := range p.Source.Iterate(loadhint.IntactRecords(loadhint.IgnoreBlobs(ctx)), tid, tid) {
 		if err == nil {
-			_, err = p.printTransaction(ctx, txn, 0)
+			_, err = p.printTransaction(ctx, txn, nil)
 		}
 		return err
 	}
 	return location.Refuse(`"zeoraid log" lists the transactions; `+PackedHint, "no transaction %v in %s", tid, p.Source.Name())
 }
 
-// printTransaction prints the records of txn after the first skip, and returns how many it has printed.
-func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction, skip int64) (int64, error) {
+// printTransaction prints the records of txn that are not in done, and returns their keys, also with an error.
+func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction, done []compare.RecordKey) ([]compare.RecordKey, error) {
 	if txn.Status == storage.StatusPacked {
-		return 0, location.Refuse(PackedHint, "transaction %v has been packed: the revisions that it replaced are gone", txn.TID)
+		return nil, location.Refuse(PackedHint, "transaction %v has been packed: the revisions that it replaced are gone", txn.TID)
 	}
 	about := describeTransaction(txn.Meta)
 	var mayBePacked atomic.Bool
@@ -43,11 +44,13 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 	})
 	pl.parents = &objpath.Reader{LoadBefore: p.load}
 	var failure error
-	for rec, err := range txn.Records {
+	var added []compare.RecordKey
+	for rec, err := range compare.RestOfRecords(txn.Records, done) {
 		if err == nil {
 			err = heal.CheckMarked(ctx, p.Source, &txn.Meta, rec)
 		}
-		if skip--; err == nil && skip < 0 {
+		if err == nil {
+			added = append(added, compare.KeyOf(rec))
 			err = pl.add(ctx, item{oid: rec.OID, tid: txn.TID, data: rec.Data, before: txn.TID})
 		}
 		failure = err
@@ -59,7 +62,7 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 	if failure == nil && mayBePacked.Load() {
 		failure = p.checkNotPacked(ctx, txn.TID-1)
 	}
-	return pl.started, failure
+	return added[:pl.started], failure
 }
 
 // maxOutage is how long a feed waits for its source, which is far longer than a failover or a restart.
@@ -109,7 +112,7 @@ type feed struct {
 	*Printer
 	after   location.Moment
 	current storage.TID
-	printed int64 // records of current
+	printed []compare.RecordKey // of current
 }
 
 func (f *feed) run(ctx context.Context) error {
@@ -122,10 +125,10 @@ func (f *feed) run(ctx context.Context) error {
 			return err
 		}
 		if txn.TID != f.current {
-			f.current, f.printed = txn.TID, 0
+			f.current, f.printed = txn.TID, nil
 		}
 		printed, err := f.printTransaction(ctx, txn, f.printed)
-		f.printed += printed
+		f.printed = append(f.printed, printed...)
 		if err != nil {
 			return err
 		}

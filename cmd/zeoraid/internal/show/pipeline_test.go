@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -102,6 +104,65 @@ func TestFeedResumesWithinATransactionAndGivesUpEventually(t *testing.T) {
 			t.Errorf("the feed ends after %v: %v", end.TID, err)
 		}
 		checkEachObjectOnce(t, out.String(), `[{"old":0,"new":1}]`)
+	})
+}
+
+// reversed yields the records of each transaction backward, as another copy may, once it is switched on.
+type reversed struct {
+	storage.Forwarder
+	on atomic.Bool
+}
+
+func (r *reversed) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range r.Inner.Iterate(ctx, from, through) {
+			if err == nil && r.on.Load() {
+				txn = &storage.Transaction{Meta: txn.Meta, Records: backward(txn.Records)}
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+}
+
+func backward(records iter.Seq2[storage.Record, error]) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		var all []storage.Record
+		for rec, err := range records {
+			if err != nil {
+				yield(rec, err)
+				return
+			}
+			all = append(all, rec)
+		}
+		for _, rec := range slices.Backward(all) {
+			if !yield(rec, nil) {
+				return
+			}
+		}
+	}
+}
+
+func TestFeedResumesOnACopyThatOrdersItsRecordsDifferently(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p, d, tids := newPrinter(t, &out)
+		source := &reversed{Forwarder: storage.Forwarder{Inner: d}}
+		p.Source = source
+		time.AfterFunc(5500*time.Millisecond, func() { d.down.Store(true) })
+		time.AfterFunc(time.Minute, func() {
+			source.on.Store(true)
+			d.down.Store(false)
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		end, err := p.Follow(ctx, location.Moment{TID: tids[0], Named: true})
+		if end.TID != tids[1] {
+			t.Errorf("the feed ends after %v: %v", end.TID, err)
+		}
+		lines := slices.Sorted(strings.Lines(out.String()))
+		checkEachObjectOnce(t, strings.Join(lines, ""), `[{"old":0,"new":1}]`)
 	})
 }
 
