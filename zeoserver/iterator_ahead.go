@@ -144,7 +144,7 @@ func (c *conn) readRecordsAhead(r *iterator) {
 			return
 		}
 		a.records = append(a.records, rec)
-		if r.returned < deepRecords {
+		if len(r.returned) < deepRecords {
 			return
 		}
 		size += aheadOverhead + len(rec.Data)

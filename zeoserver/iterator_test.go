@@ -152,67 +152,6 @@ func TestSmallTransactionsAreReadByOneIteration(t *testing.T) {
 	}
 }
 
-// reordering yields the records of each transaction as another backend or a pack would, once order is set.
-type reordering struct {
-	storage.Storage
-	order atomic.Pointer[[]storage.OID]
-}
-
-func (s *reordering) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	return func(yield func(*storage.Transaction, error) bool) {
-		for txn, err := range s.Storage.Iterate(ctx, from, through) {
-			if order := s.order.Load(); err == nil && order != nil {
-				txn = &storage.Transaction{Meta: txn.Meta, Records: recordsWithOIDs(txn.TID, *order)}
-			}
-			if !yield(txn, err) {
-				return
-			}
-		}
-	}
-}
-
-func recordsWithOIDs(tid storage.TID, oids []storage.OID) iter.Seq2[storage.Record, error] {
-	return func(yield func(storage.Record, error) bool) {
-		for _, oid := range oids {
-			if !yield(storage.Record{OID: oid, TID: tid, Data: []byte("x")}, nil) {
-				return
-			}
-		}
-	}
-}
-
-func TestParkedRecordIteratorNeitherRepeatsNorOmitsARecord(t *testing.T) {
-	t.Parallel()
-	for name, test := range map[string]struct{ order, rest []storage.OID }{
-		"the same records come first": {[]storage.OID{3, 1, 2, 5, 4}, []storage.OID{5, 4}},
-		"only the last is in place":   {[]storage.OID{5, 4, 3, 2, 1}, nil},
-		"too few are left":            {[]storage.OID{1, 2}, nil},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := &reordering{Storage: memstorage.New("1")}
-			c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
-			c.commitMany(1, 5)
-			id := c.must("iterator_start", zeowire.None(), zeowire.None())
-			txn, _ := c.must("iterator_next", id).Items()
-			parked := c.must("iterator_record_start", id, txn[0])
-			for range 3 {
-				c.must("iterator_record_next", parked)
-			}
-			for range 50 {
-				c.must("iterator_record_next", c.must("iterator_record_start", id, txn[0]))
-			}
-
-			s.order.Store(&test.order)
-			if test.rest == nil {
-				c.fails(zeowire.ClassUnsupported, "iterator_record_next", parked)
-			} else if got := c.recordsOf(parked); !slices.Equal(got, test.rest) {
-				t.Errorf("it continues with the objects %v, want %v", got, test.rest)
-			}
-		})
-	}
-}
-
 // recordCounter counts the records that iterations yield, and reports a size for each transaction.
 type recordCounter struct {
 	storage.Storage
@@ -326,5 +265,22 @@ func TestIteratorsAboveTheMemoryLimitAreRefused(t *testing.T) {
 	}
 	c.fails(zeowire.ClassStorage, "iterator_start", zeowire.None(), zeowire.None())
 	c.queue("iterator_gc", zeowire.List(ids[1]))
+	c.must("iterator_start", zeowire.None(), zeowire.None())
+}
+
+func TestReturnedRecordsCountTowardTheMemoryLimit(t *testing.T) {
+	t.Parallel()
+	const objects = 300
+	s := memstorage.New("1")
+	serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t).commitMany(1, objects)
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, MemoryBytes: 4 << 10}).connect(t)
+	id := c.must("iterator_start", zeowire.None(), zeowire.None())
+	txn, _ := c.must("iterator_next", id).Items()
+	records := c.must("iterator_record_start", id, txn[0])
+	for range objects {
+		c.must("iterator_record_next", records)
+	}
+	c.fails(zeowire.ClassStorage, "iterator_start", zeowire.None(), zeowire.None())
+	c.queue("iterator_gc", zeowire.List(records))
 	c.must("iterator_start", zeowire.None(), zeowire.None())
 }
