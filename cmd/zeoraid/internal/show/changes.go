@@ -29,7 +29,8 @@ func (p *Printer) Changes(ctx context.Context, tid storage.TID) error {
 	return location.Refuse(`"zeoraid log" lists the transactions; `+PackedHint, "no transaction %v in %s", tid, p.Source.Name())
 }
 
-// printTransaction prints the records of txn that are not in done, and returns their keys, also with an error.
+// printTransaction prints the records of txn that are not in done. It returns the keys of those that it has
+// printed, even if it fails.
 func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction, done []compare.RecordKey) ([]compare.RecordKey, error) {
 	if txn.Status == storage.StatusPacked {
 		return nil, location.Refuse(PackedHint, "transaction %v has been packed: the revisions that it replaced are gone", txn.TID)
@@ -62,7 +63,7 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 	if failure == nil && mayBePacked.Load() {
 		failure = p.checkNotPacked(ctx, txn.TID-1)
 	}
-	return added[:pl.started], failure
+	return added[:pl.started], failure // a failure discards the items that no worker has
 }
 
 // maxOutage is how long a feed waits for its source, which is far longer than a failover or a restart.

@@ -155,6 +155,8 @@ func TestFeedResumesOnACopyThatOrdersItsRecordsDifferently(t *testing.T) {
 			source.on.Store(true)
 			d.down.Store(false)
 		})
+		time.AfterFunc(70500*time.Millisecond, func() { d.down.Store(true) }) // still within the transaction
+		time.AfterFunc(2*time.Minute, func() { d.down.Store(false) })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		end, err := p.Follow(ctx, location.Moment{TID: tids[0], Named: true})
@@ -163,6 +165,26 @@ func TestFeedResumesOnACopyThatOrdersItsRecordsDifferently(t *testing.T) {
 		}
 		lines := slices.Sorted(strings.Lines(out.String()))
 		checkEachObjectOnce(t, strings.Join(lines, ""), `[{"old":0,"new":1}]`)
+	})
+}
+
+func TestFeedPrintsAStateThatReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p, d, tids := newPrinter(t, &out)
+		for _, state := range []int{7, 8, 7} {
+			_, err := storage.Transact(t.Context(), d.Inner, storage.Meta{}, func(tx *storage.Tx) error {
+				tx.Put(1, fmt.Appendf(nil, "cm\nC\n.I%d\n.", state))
+				return nil
+			})
+			must(t, err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		_, err := p.Follow(ctx, location.Moment{TID: tids[1], Named: true})
+		if !strings.Contains(out.String(), `[{"old":8,"new":7}]`) {
+			t.Errorf("the feed ends with %v after\n%s", err, &out)
+		}
 	})
 }
 
