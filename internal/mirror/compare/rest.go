@@ -4,12 +4,13 @@ import (
 	"hash/crc32"
 	"iter"
 	"maps"
+	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// RecordKey identifies a record within its transaction. Several undos write an oid repeatedly, and a pack keeps only the last.
+// RecordKey identifies a record within its transaction. For several undos, Python writes an oid repeatedly.
+// Our storages, and a pack, keep only its last record.
 type RecordKey struct {
 	oid  storage.OID
 	data uint32
@@ -21,8 +22,7 @@ func KeyOf(r storage.Record) RecordKey { return RecordKey{r.OID, crc32.ChecksumI
 // RestOfRecords yields the records of a transaction that are not in done. It lets a reader continue with another copy
 // of the transaction. A position would not do, because equal logs may order their records differently.
 //
-// It ends with [loadhint.ErrPacked] if the last record that the reader has of an object is not its last one in this copy.
-// That happens if an oid repeats, and only one of the copies has been packed.
+// The last record of an oid is the object's state. If the reader would otherwise end with another, it gets that one again.
 func RestOfRecords(records iter.Seq2[storage.Record, error], done []RecordKey) iter.Seq2[storage.Record, error] {
 	if len(done) == 0 {
 		return records
@@ -34,17 +34,20 @@ func RestOfRecords(records iter.Seq2[storage.Record, error], done []RecordKey) i
 			skips[key]++
 			lastRead[key.oid] = key
 		}
-		lastInCopy := maps.Clone(lastRead)
+		owed := make(map[storage.OID]storage.Record) // skipped, although the reader's last record of the oid is another
 		for r, err := range records {
 			if err != nil {
 				yield(r, err)
 				return
 			}
-			if _, inDone := lastRead[r.OID]; inDone {
+			if last, inDone := lastRead[r.OID]; inDone {
 				key := KeyOf(r)
-				lastInCopy[r.OID] = key
+				delete(owed, r.OID)
 				if skips[key] > 0 {
 					skips[key]--
+					if key != last {
+						owed[r.OID] = r
+					}
 					continue
 				}
 				lastRead[r.OID] = key
@@ -53,8 +56,10 @@ func RestOfRecords(records iter.Seq2[storage.Record, error], done []RecordKey) i
 				return
 			}
 		}
-		if !maps.Equal(lastRead, lastInCopy) {
-			yield(storage.Record{}, loadhint.ErrPacked)
+		for _, oid := range slices.Sorted(maps.Keys(owed)) {
+			if !yield(owed[oid], nil) {
+				return
+			}
 		}
 	}
 }

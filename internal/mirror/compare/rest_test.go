@@ -1,28 +1,27 @@
 package compare_test
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A record is written as the letter of its object, and a digit for its state.
-func TestRestOfRecordsEndsWithTheLastStateOfEachObjectOrFails(t *testing.T) {
+func TestRestOfRecordsEndsWithTheLastStateOfEachObject(t *testing.T) {
 	record := func(text string) storage.Record {
 		return storage.Record{OID: storage.OID(text[0]), Data: []byte(text)}
 	}
 	for name, c := range map[string]struct{ done, other, want string }{
-		"another order":                {"a1 b1", "c1 b1 a1", "c1"},
-		"two undos":                    {"a1 b1", "a1 b1 a2", "a2"},
-		"two undos, packed":            {"a1 b1", "b1 a2", "a2"},
-		"two undos, unpacked":          {"a2", "a1 a2", "a1 packed"},
-		"a removed object":             {"a1 b1", "b1 c1", "c1"},
-		"a state that returns, packed": {"a1 a2", "a1", "packed"},
-		"a state that returns":         {"a1 a2", "a1 a2 a1", "a1"},
+		"another order":                      {"a1 b1", "c1 b1 a1", "c1"},
+		"two undos":                          {"a1 b1", "a1 b1 a2", "a2"},
+		"two undos, last records":            {"a1 b1", "b1 a2", "a2"},
+		"two undos, all records":             {"a2", "a1 a2", "a1 a2"},
+		"two undos, both read":               {"a1 a2", "a1 a2 b1", "b1"},
+		"a removed object":                   {"a1 b1", "b1 c1", "c1"},
+		"a state that returns, last records": {"a1 a2", "a1", "a1"},
+		"a state that returns":               {"a1 a2", "a1 a2 a1", "a1"},
 	} {
 		var done []compare.RecordKey
 		for text := range strings.FieldsSeq(c.done) {
@@ -36,10 +35,7 @@ func TestRestOfRecordsEndsWithTheLastStateOfEachObjectOrFails(t *testing.T) {
 			}
 		}
 		var rest []string
-		for r, err := range compare.RestOfRecords(other, done) {
-			if errors.Is(err, loadhint.ErrPacked) {
-				r = record("packed")
-			}
+		for r := range compare.RestOfRecords(other, done) {
 			rest = append(rest, string(r.Data))
 		}
 		if got := strings.Join(rest, " "); got != c.want {
