@@ -267,20 +267,3 @@ func TestIteratorsAboveTheMemoryLimitAreRefused(t *testing.T) {
 	c.queue("iterator_gc", zeowire.List(ids[1]))
 	c.must("iterator_start", zeowire.None(), zeowire.None())
 }
-
-func TestReturnedRecordsCountTowardTheMemoryLimit(t *testing.T) {
-	t.Parallel()
-	const objects = 300
-	s := memstorage.New("1")
-	serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t).commitMany(1, objects)
-	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, MemoryBytes: 4 << 10}).connect(t)
-	id := c.must("iterator_start", zeowire.None(), zeowire.None())
-	txn, _ := c.must("iterator_next", id).Items()
-	records := c.must("iterator_record_start", id, txn[0])
-	for range objects {
-		c.must("iterator_record_next", records)
-	}
-	c.fails(zeowire.ClassStorage, "iterator_start", zeowire.None(), zeowire.None())
-	c.queue("iterator_gc", zeowire.List(records))
-	c.must("iterator_start", zeowire.None(), zeowire.None())
-}

@@ -63,7 +63,7 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 	if failure == nil && mayBePacked.Load() {
 		failure = p.checkNotPacked(ctx, txn.TID-1)
 	}
-	return added[:pl.started], failure // a failure discards the items that no worker has
+	return added[:pl.started], failure // a failure discards the items that were not yet given to a worker
 }
 
 // maxOutage is how long a feed waits for its source, which is far longer than a failover or a restart.
