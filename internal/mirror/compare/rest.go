@@ -10,7 +10,7 @@ import (
 )
 
 // RecordKey identifies a record within its transaction. For several undos, Python writes an oid repeatedly.
-// Our storages, and a pack, keep only its last record.
+// Our storages write only its last record, and a pack removes the others.
 type RecordKey struct {
 	oid  storage.OID
 	data uint32
@@ -22,7 +22,7 @@ func KeyOf(r storage.Record) RecordKey { return RecordKey{r.OID, crc32.ChecksumI
 // RestOfRecords yields the records of a transaction that are not in done. It lets a reader continue with another copy
 // of the transaction. A position would not do, because equal logs may order their records differently.
 //
-// The last record of an oid is the object's state. If the reader would otherwise end with another, it gets that one again.
+// The last record of an oid is the object's state, so it is yielded again if the reader has since received another record of that oid.
 func RestOfRecords(records iter.Seq2[storage.Record, error], done []RecordKey) iter.Seq2[storage.Record, error] {
 	if len(done) == 0 {
 		return records
@@ -34,7 +34,7 @@ func RestOfRecords(records iter.Seq2[storage.Record, error], done []RecordKey) i
 			skips[key]++
 			lastRead[key.oid] = key
 		}
-		owed := make(map[storage.OID]storage.Record) // skipped, although the reader's last record of the oid is another
+		owed := make(map[storage.OID]storage.Record) // skipped records to repeat, unless a later one of their oid follows
 		for r, err := range records {
 			if err != nil {
 				yield(r, err)

@@ -19,6 +19,7 @@ func TestRestOfRecordsEndsWithTheLastStateOfEachObject(t *testing.T) {
 		"two undos, last records":            {"a1 b1", "b1 a2", "a2"},
 		"two undos, all records":             {"a2", "a1 a2", "a1 a2"},
 		"two undos, both read":               {"a1 a2", "a1 a2 b1", "b1"},
+		"the same state twice":               {"a1", "a1 a1", "a1"},
 		"a removed object":                   {"a1 b1", "b1 c1", "c1"},
 		"a state that returns, last records": {"a1 a2", "a1", "a1"},
 		"a state that returns":               {"a1 a2", "a1 a2 a1", "a1"},
