@@ -28,7 +28,7 @@ jobs:
     timeout-minutes: 120 # the longest limit in .ci/run, and time to install and build
     # The checks need Debian and root, and some mount file systems and create namespaces.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
@@ -38,15 +38,16 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the version comes from the tags, and the upgrade test builds an old commit
-      - name: Install Python
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -qq
-          apt-get install -qq python3-venv python3-dev
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install Python
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update -qq
+          micromamba create --quiet --yes --prefix /opt/python --override-channels --channel conda-forge python=3.15
+          ln -s /opt/python/bin/python3 /opt/python/bin/python3.15 /usr/local/bin
       - name: Build the Python versions of old clients
         if: matrix.step == 'interop'
         run: |
