@@ -5,7 +5,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -117,11 +118,12 @@ func (c *contents) parseMetadata(r *tar.Reader) (records int, err error) {
 		return 0, fmt.Errorf("%s is too large", metadataEntry)
 	}
 	c.entries = make([]entry, 0, min(size, segmentBytes)/shortLineBytes)
-	lines := json.NewDecoder(r)
-	var e entry // outside the loop, because Decode moves it to the heap
+	// Version 2 of package json scans each line once, and version 1 three times. The options skip checks that no reader needs.
+	lines := jsontext.NewDecoder(r, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	var e entry // outside the loop, because decoding moves it to the heap
 	for {
 		e = entry{}
-		err := lines.Decode(&e)
+		err := json.UnmarshalDecode(lines, &e)
 		if err == io.EOF {
 			return records, nil
 		}
