@@ -118,7 +118,8 @@ func (c *contents) parseMetadata(r *tar.Reader) (records int, err error) {
 		return 0, fmt.Errorf("%s is too large", metadataEntry)
 	}
 	c.entries = make([]entry, 0, min(size, segmentBytes)/shortLineBytes)
-	// Version 2 of package json scans each line once, and version 1 three times. The options skip checks that no reader needs.
+	// Version 2 of package json scans each line once, and version 1 three times. The options keep version 1's
+	// tolerance: two names with invalid UTF-8, for example, can be written as the same key.
 	lines := jsontext.NewDecoder(r, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 	var e entry // outside the loop, because decoding moves it to the heap
 	for {
