@@ -9,6 +9,8 @@ type Codec interface {
 	// a backend compares stored records to decide on an undo, and recomputes them for a repair. To encrypt,
 	// use AES-SIV, or derive the nonce from an HMAC of data. An error counts as a failure of this backend:
 	// a mirror still commits the record if enough other backends store it.
+	//
+	// A compressor's output can change with the version of Go or of its library. Treat that like a new key.
 	Encode(data []byte) ([]byte, error)
 	// Decode reverses Encode. After an error or a wrong result, a mirror reads from another backend.
 	Decode(encoded []byte) ([]byte, error)

@@ -18,6 +18,10 @@ import (
 // A replacement for this transformation must be deterministic too, because the
 // inner storage compares stored records during an undo or a resync. It must
 // also detect invalid input, such as a record encrypted with another key.
+//
+// Package flate is deterministic only within one release of Go. If its output
+// changes, old records stay readable, but an undo can be refused until the
+// backend has been replaced with a new one.
 
 // marker begins every record. No pickle begins with it, so an inner storage that
 // was not given [References] refuses to collect garbage.
