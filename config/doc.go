@@ -7,7 +7,7 @@
 // The files run_*.go open and reload what the others have parsed, and package jobs runs the background work.
 //
 // An existing ZEO server's file can be used as it is. The line syntax, %define, %include,
-// $(ENVIRONMENT) and the datatypes follow ZConfig 4.3, and the sections follow ZEO 6.2 and ZODB 6.4.
+// $(ENVIRONMENT) and the datatypes follow ZConfig 4.3, and the sections follow ZEO 6.3 and ZODB 6.5.
 // The sections <raidstorage>, <admin> and <cluster> are additions:
 //
 //	%import gocept.zeoraid
