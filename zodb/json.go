@@ -46,6 +46,7 @@ func (o *Object) MarshalJSON() ([]byte, error) { return AppendJSON(nil, o) }
 //	a marker as a key   makes its dict use "@d"; other keys, such as "@type", do not
 //	a bare reference    {"@ref": oid}, if it names no class
 //	a zone of zoneinfo  makes its time use "@reduce"
+//	an instance         lacks "newobj" and "@newobj", which name the opcode that creates it
 func AppendJSON(dst []byte, v any) ([]byte, error) {
 	return appendJSON(dst, v, maxJSON)
 }
