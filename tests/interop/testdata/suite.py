@@ -402,6 +402,15 @@ class Result(unittest.TestResult):
         super().addFailure(test, err)
         self.worse("fail", self.failures[-1][1])
 
+    def addSubTest(self, test, subtest, err):
+        """Python 3.15 reports each example of a doctest as a subtest."""
+        if err is None:
+            return
+        if issubclass(err[0], test.failureException):
+            self.addFailure(subtest, err)
+        else:
+            self.addError(subtest, err)
+
     def addSkip(self, test, reason):
         super().addSkip(test, reason)
         self.worse("skip", reason)
