@@ -63,7 +63,7 @@ func (m *machine) hasNewMember(before memberIdentity) {
 	m.rig.t.Helper()
 	m.rig.await("a new member on host "+m.name, func() error {
 		if now := m.identity(); now.Store != before.Store || now.Member == before.Member || now.Member == 0 {
-			return fmt.Errorf("it had the member %+v and has %+v; want a new member of the same store", before, now)
+			return fmt.Errorf("the host had the member %+v and has %+v; want a new member of the same store", before, now)
 		}
 		return nil
 	})
