@@ -17,8 +17,6 @@ def documented(theirs):
         case {"@cls": ["DateTime.DateTime", "DateTime"], "@s": {"@t": [micros, naive, zone]}}:
             time = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC) + datetime.timedelta(microseconds=micros)
             return {"@dt": time.isoformat(), "@tz": {"name": zone} | ({"naive": True} if naive else {})}
-        case {"@cls": _, "@newobj": _} | {"callable": _, "newobj": _}:
-            return documented({key: value for key, value in theirs.items() if key not in ("@newobj", "newobj")})
     return theirs
 
 
