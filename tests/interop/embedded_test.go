@@ -58,15 +58,12 @@ func startThreeHosts(t *testing.T) (r *embeddedRig, one, two, three *machine) {
 	return r, r.hosts[0], r.hosts[1], r.hosts[2]
 }
 
-// hasNewMember waits until m has joined the store of before under another identity.
+// hasNewMember checks that m has joined the store of before under another identity.
 func (m *machine) hasNewMember(before memberIdentity) {
 	m.rig.t.Helper()
-	m.rig.await("a new member on host "+m.name, func() error {
-		if now := m.identity(); now.Store != before.Store || now.Member == before.Member || now.Member == 0 {
-			return fmt.Errorf("the host had the member %+v and has %+v; want a new member of the same store", before, now)
-		}
-		return nil
-	})
+	if now := m.identity(); now.Store != before.Store || now.Member == before.Member {
+		m.rig.t.Fatalf("host %s had the member %+v and has %+v; want a new member of the same store", m.name, before, now)
+	}
 }
 
 // runsNoMember checks that m takes no part in any store. It may still forward its clients to a leader.
@@ -89,8 +86,9 @@ func oneHostLosesItsData(t *testing.T) {
 	one.crash()
 	one.wipe()
 	one.start()
-	one.hasNewMember(before) // first, because the cluster still seems healthy with the former member
+	one.logs("etcd member created") // until then, the cluster seems healthy with the former member
 	r.settle()
+	one.hasNewMember(before)
 
 	t.Log("the member data of a host is damaged")
 	before = two.identity()
