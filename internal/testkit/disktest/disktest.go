@@ -7,20 +7,18 @@
 package disktest
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Disk is a mounted file system. It is unmounted when the test ends.
@@ -218,22 +216,16 @@ func (d *Disk) check(err error) {
 	}
 }
 
-// format makes the file system. mkfs.btrfs examines all loop devices, and refuses to work while that of another test has
-// failed; see [Disk.Fail].
+// withoutMountTable is a script that runs its arguments with an empty /proc/self/mounts. It needs its own mount namespace.
+const withoutMountTable = `mount -t tmpfs tmpfs /proc && mkdir /proc/self && touch /proc/self/mounts && exec "$@"`
+
+// format makes the file system. mkfs.btrfs examines the file behind each mounted loop device, and refuses to work if one has failed.
+// That of another test may have, by [Disk.Fail] or because that test was killed, so the mounts are hidden from it.
 func (d *Disk) format(kind string, args []string) {
 	d.t.Helper()
-	args = append(args, d.image)
-	if kind != "btrfs" {
-		d.run("mkfs."+kind, args...)
-		return
+	command := slices.Concat([]string{"mkfs." + kind}, args, []string{d.image})
+	if kind == "btrfs" {
+		command = slices.Concat([]string{"unshare", "--mount", "sh", "-c", withoutMountTable, "sh"}, command)
 	}
-	var out []byte
-	var err error
-	testutil.Eventually(d.t, 4*time.Minute, time.Second, "the failed disks of other tests to be detached", func() bool {
-		out, err = exec.Command("mkfs.btrfs", args...).CombinedOutput()
-		return !bytes.Contains(out, []byte("cannot check mount status"))
-	})
-	if err != nil {
-		d.t.Fatalf("mkfs.btrfs: %v: %s (the test needs root and .ci/disks)", err, out)
-	}
+	d.run(command[0], command[1:]...)
 }
