@@ -72,15 +72,17 @@ func (accepted acceptedHashes) last() (tid storage.TID) {
 	return tid
 }
 
-// readAccepted adds the list of a manifest to b.
-func (b *Blobs) readAccepted(list []acceptedBlob) {
+// parseAccepted decodes the list of a manifest.
+func parseAccepted(list []acceptedBlob) acceptedHashes {
+	accepted := make(acceptedHashes)
 	for _, blob := range list {
 		var hash blobHash
 		if oid, err := storage.ParseOID(blob.OID); err == nil && isHex(blob.Hash, 2*len(hash)) {
 			hex.Decode(hash[:], []byte(blob.Hash))
-			b.accepted[compare.BlobID{OID: oid, TID: blob.TID.tid()}] = hash
+			accepted[compare.BlobID{OID: oid, TID: blob.TID.tid()}] = hash
 		}
 	}
+	return accepted
 }
 
 // listAccepted returns the list for the next manifest. It omits the revisions that a pack has removed from b.

@@ -249,7 +249,7 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 	}
 	if i := slices.IndexFunc(histories, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
 		newest := histories[i].bases[len(histories[i].bases)-1]
-		b.readAccepted(newest.Accepted)
+		b.accepted = parseAccepted(newest.Accepted)
 		intact, err := add(histories[i], newest.segments(), true)
 		if err != nil {
 			return nil, err

@@ -40,6 +40,10 @@ func privateMethods() map[string]string {
 		// The progress of zeoraid backup verify.
 		"archive.Verify": "reports each step while it runs",
 
+		// A copy between archives takes over replaced blobs.
+		"archive.CopyAccepted":      "repeats the acceptances of the source",
+		"archive.HasCopiedAccepted": "whether a followed source without new commits has any",
+
 		// Mirrors that are closed while the server runs.
 		"admin.SetClosed": "a mirror is closed for a restore",
 		"admin.SetOpen":   "it is open again",

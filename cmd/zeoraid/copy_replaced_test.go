@@ -1,0 +1,95 @@
+//go:build long && linux
+
+package main
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+)
+
+// replaceLogo follows "Replace a blob" for the first revision of the logo.
+func (e *exampleServer) replaceLogo(contents string) {
+	e.stop()
+	for _, disk := range []int{1, 2} {
+		must(e.t, os.Remove(e.logoFile(disk, 0)))
+		writeText(e.t, e.logoFile(disk, 0), contents)
+	}
+	e.start()
+	e.do("verify", "-blobs", "-accept-damage")
+}
+
+// restoredLogo returns the first revision of the logo in the latest state of an archive.
+func restoredLogo(t *testing.T, archive string, flags ...string) string {
+	t.Helper()
+	d := t.TempDir()
+	runExpecting(t, exitClean, "", append([]string{"restore", archive, d + "/Data.fs", "-blob-dir", d + "/blobs"}, flags...)...)
+	return readText(t, filepath.Join(d, "blobs", blobdir.File(blobdir.Bushy, exampleLogo, minuteTID(0))))
+}
+
+func countBases(t *testing.T, archive string) int {
+	t.Helper()
+	bases, err := filepath.Glob(archive + "/base/*/manifest.json")
+	must(t, err)
+	return len(bases)
+}
+
+// Otherwise a restore from the second archive brings back what an operator has redacted.
+func TestRepeatedCopyBetweenEncryptedArchivesTakesReplacedBlobs(t *testing.T) {
+	e := newArchivedExample(t, "key-file /etc/zeoraid/backup.key")
+	source, dest, key := e.root+"/mnt/backup/site", e.root+"/offsite", e.root+"/etc/zeoraid/backup.key"
+	runExpecting(t, exitClean, "", "backup", "init", dest, "-key-file", key)
+	copyArgs := []string{"copy", source, dest, "-key-file", key, "-dest-key-file", key}
+	runExpecting(t, exitClean, "", copyArgs...)
+
+	e.replaceLogo("[redacted]")
+	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7000))
+	if out := runExpecting(t, exitClean, "earlier bases keep the old contents", copyArgs...); !strings.Contains(out, " 1 transaction") {
+		t.Errorf("the copy has added one transaction, but says: %s", out)
+	}
+	if got := restoredLogo(t, dest, "-key-file", key); got != "[redacted]" {
+		t.Errorf("the copy restores the blob %q", got)
+	}
+
+	e.replaceLogo("[withheld]") // of the same length, and without a new transaction
+	runExpecting(t, exitClean, "earlier bases keep the old contents", copyArgs...)
+	if got := restoredLogo(t, dest, "-key-file", key); got != "[withheld]" {
+		t.Errorf("after the second replacement, the copy restores the blob %q", got)
+	}
+
+	if out := runExpecting(t, exitClean, "", copyArgs...); strings.Contains(out, "warning") {
+		t.Errorf("a copy that is up to date says: %s", out)
+	}
+	if n := countBases(t, dest); n != 3 {
+		t.Errorf("the copy has %d bases, want the first and one for each replacement", n)
+	}
+	runExpecting(t, exitClean, "", "backup", "verify", "-full", dest, "-key-file", key)
+}
+
+func TestFollowingCopyOfAnIdleArchiveTakesReplacedBlobs(t *testing.T) {
+	e := newArchivedExample(t, "")
+	dest := emptyArchive(t, e.root+"/offsite", nil)
+	ctx, interrupt := context.WithCancel(t.Context())
+	ended := make(chan int)
+	go func() {
+		ended <- run(ctx, []string{"copy", "-follow", e.root + "/mnt/backup/site", dest}, io.Discard, io.Discard)
+	}()
+	defer func() {
+		interrupt()
+		<-ended
+	}()
+	testutil.Eventually(t, time.Minute, 50*time.Millisecond, "the first copy", func() bool { return countBases(t, dest) == 1 })
+
+	e.replaceLogo("[redacted]")
+	testutil.Eventually(t, time.Minute, 50*time.Millisecond, "a second base", func() bool { return countBases(t, dest) == 2 })
+	if got := restoredLogo(t, dest); got != "[redacted]" {
+		t.Errorf("the copy restores the blob %q", got)
+	}
+}
