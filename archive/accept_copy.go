@@ -4,12 +4,11 @@ package archive
 // acceptances that the source's base lists (rule B10).
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"io"
 	"slices"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
 )
@@ -19,53 +18,69 @@ func (privateAPI) HasCopiedAccepted(ar *Archiver, from *Point) bool {
 	return slices.Equal(ar.copiedAccepted, from.base.Accepted)
 }
 
-// CopyAccepted gives the archive of ar the contents that an operator has accepted in from, and reports whether that
-// took a new base. It must follow a successful [Archiver.Sync] of from, and must not overlap another.
-func (api privateAPI) CopyAccepted(ctx context.Context, ar *Archiver, from *Point) (replaced bool, err error) {
+// CopyAccepted replaces each blob in the archive of ar for which an operator has accepted other contents in from, and
+// reports whether there was one. It skips those that from cannot deliver, and calls damaged for each, one call at a time.
+// It must follow a successful [Archiver.Sync] of from, and must not overlap another.
+func (api privateAPI) CopyAccepted(ctx context.Context, ar *Archiver, from *Point, damaged func()) (replaced bool, err error) {
 	if api.HasCopiedAccepted(ar, from) {
 		return false, nil
 	}
-	blobs, err := from.acceptedBlobs(ctx)
+	known, err := ar.Blobs(ctx)
 	if err != nil {
 		return false, err
 	}
-	err = ar.synced.checkAccepted(ctx, blobs)
-	replaced = errors.Is(err, errNotStored)
-	if replaced {
-		err = ar.synced.storeAccepted(ctx, blobs)
+	suspects, err := from.acceptedThatMayDiffer(ctx, known)
+	if err != nil {
+		return false, err
+	}
+	var mu sync.Mutex
+	var differing []blobaccept.Blob
+	err = parallel(ctx, suspects, func(ctx context.Context, use blobUse) error {
+		sum, err := from.a.plainSum(ctx, use.blobRef)
+		mu.Lock()
+		defer mu.Unlock()
+		if isDamage(err) {
+			damaged()
+			return nil
+		}
+		if id := use.id(); err == nil && known.find(id.OID, id.TID).blob.name.hash != known.a.keys.blobHash(sum[:]) {
+			differing = append(differing, blobaccept.Blob{OID: uint64(id.OID), TID: uint64(id.TID), SHA256: sum})
+		}
+		return err
+	})
+	if err == nil && len(differing) > 0 {
+		err = ar.synced.storeAccepted(ctx, differing)
 	}
 	if err != nil {
 		return false, err
 	}
 	ar.copiedAccepted = from.base.Accepted
-	return replaced, nil
+	return len(differing) > 0, nil
 }
 
-// acceptedBlobs returns the accepted contents that p has.
-func (p *Point) acceptedBlobs(ctx context.Context) (blobs []blobaccept.Blob, err error) {
+// acceptedThatMayDiffer returns the accepted blobs of p that known has with another hash. Each encrypted archive hashes
+// with its own key, so their contents may still be the same.
+func (p *Point) acceptedThatMayDiffer(ctx context.Context, known *Blobs) (uses []blobUse, err error) {
 	accepted := parseAccepted(p.base.Accepted)
-	walkErr := p.walk(ctx, 0, accepted.last(), false, func(_ *contents, e *entry, _ int64) bool {
+	err = p.walk(ctx, 0, accepted.last(), false, func(_ *contents, e *entry, _ int64) bool {
 		for _, ref := range e.Blobs {
-			id := blobUse{ref, e.TID}.id()
-			if hash, ok := accepted[id]; !ok || ref.Damaged || hash != ref.name().hash {
+			use := blobUse{ref, e.TID}
+			id := use.id()
+			hash, ok := accepted[id]
+			if !ok || ref.Damaged || hash != ref.name().hash {
 				continue
 			}
-			blob := blobaccept.Blob{OID: uint64(id.OID), TID: uint64(id.TID)}
-			if blob.SHA256, err = p.a.plainSum(ctx, ref); err != nil {
-				return false
+			if r := known.find(id.OID, id.TID); r != nil && r.blob != nil && r.blob.name.hash != hash {
+				uses = append(uses, use)
 			}
-			blobs = append(blobs, blob)
 		}
 		return true
 	})
-	return blobs, cmp.Or(err, walkErr)
+	return uses, err
 }
 
-// plainSum returns the SHA-256 of a blob. It must download an encrypted one, whose name depends on the archive's key.
+// plainSum downloads a blob, and returns its SHA-256.
 func (a *Archive) plainSum(ctx context.Context, ref blobRef) (sum [sha256.Size]byte, err error) {
-	if a.keys == nil {
-		return ref.name().hash, nil
-	}
 	blob, err := a.openBlob(ctx, ref)
 	if err != nil {
 		return sum, err

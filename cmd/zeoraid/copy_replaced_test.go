@@ -4,6 +4,8 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -91,5 +93,51 @@ func TestFollowingCopyOfAnIdleArchiveTakesReplacedBlobs(t *testing.T) {
 	testutil.Eventually(t, time.Minute, 50*time.Millisecond, "a second base", func() bool { return countBases(t, dest) == 2 })
 	if got := restoredLogo(t, dest); got != "[redacted]" {
 		t.Errorf("the copy restores the blob %q", got)
+	}
+}
+
+// A copy is how an operator rescues a damaged archive.
+func TestCopyContinuesWithoutAReplacedBlobThatTheSourceHasLost(t *testing.T) {
+	e := newArchivedExample(t, "")
+	source, older := e.root+"/mnt/backup/site", emptyArchive(t, e.root+"/older", nil)
+	runExpecting(t, exitClean, "", "copy", source, older)
+	e.replaceLogo("[redacted]")
+	e.stop()
+	files, err := filepath.Glob(fmt.Sprintf("%s/blobs/*/%x.*", source, sha256.Sum256([]byte("[redacted]"))))
+	must(t, err, os.Remove(files[0]))
+
+	runExpecting(t, exitClean, "may have its old contents", "copy", source, older, "-allow-missing-blobs")
+	fresh := emptyArchive(t, e.root+"/fresh", nil)
+	runExpecting(t, exitRecovering, "1 blob is missing", "copy", source, fresh, "-allow-missing-blobs")
+	for _, dest := range []string{older, fresh} {
+		if n := countBases(t, dest); n != 1 {
+			t.Errorf("%s has %d bases, want 1", dest, n)
+		}
+	}
+}
+
+// A base cannot remove the damage mark of a copy, so each run would write another.
+func TestCopyWritesNoBaseForDamageThatIsAcceptedAsItIs(t *testing.T) {
+	e := newExampleServer(t)
+	e.do("verify", "-blobs")
+	e.stop()
+	for _, disk := range []int{1, 2} {
+		must(t, os.Remove(e.logoFile(disk, 0)))
+		writeText(t, e.logoFile(disk, 0), "blob X")
+	}
+	e.start()
+	e.edit("</raidstorage>", e.localize("<backup offsite>\nurl /mnt/backup/site\n"+shortClaim+"\n</backup>\n</raidstorage>"))
+	e.do("backup", "init", "offsite")
+	e.do("reload")
+	awaitArchived(t, e.admin, minuteTID(12))
+	dest, key := e.root+"/offsite", e.root+"/offsite.key"
+	runExpecting(t, exitClean, "", "backup", "init", dest, "-key-file", key)
+	copyArgs := []string{"copy", e.root + "/mnt/backup/site", dest, "-dest-key-file", key}
+	runExpecting(t, exitRecovering, "1 blob is damaged", copyArgs...)
+
+	e.do("verify", "-blobs", "-accept-damage")
+	runExpecting(t, exitClean, "", copyArgs...)
+	if n := countBases(t, dest); n != 1 {
+		t.Errorf("the copy has %d bases, want 1", n)
 	}
 }

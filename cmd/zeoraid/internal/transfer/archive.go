@@ -70,7 +70,10 @@ func (c *copier) copyReplacedBlobs(ctx context.Context) error {
 	if !isArchive {
 		return nil
 	}
-	replaced, err := opening.Private[*archive.Archiver]().CopyAccepted(ctx, c.archiver, source.Point)
+	damaged := func() {
+		c.warnOnce(fmt.Sprintf("a replaced blob is missing or damaged in %v, so %v may have its old contents", c.Source, c.Dest))
+	}
+	replaced, err := opening.Private[*archive.Archiver]().CopyAccepted(ctx, c.archiver, source.Point, damaged)
 	if err != nil {
 		return fmt.Errorf("copy the replaced blobs of %v: %w", c.Source, err)
 	}
