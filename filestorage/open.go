@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -55,7 +56,9 @@ func (o Options) validate(path string) error {
 // openWith is like Open, but lets tests wrap the file.
 func openWith(ctx context.Context, path string, opts Options, wrap func(vfs.File) vfs.File) (*Storage, error) {
 	s, err := openOnce(ctx, path, opts, wrap)
-	if errors.Is(err, errRewritten) { // the sums and the index that misled this attempt are gone
+	wasMisled := errors.Is(err, errRewritten)                         // by sums and an index that are gone now
+	hasShrunk := opts.ReadOnly && errors.Is(err, io.ErrUnexpectedEOF) // the writer has aborted a voted transaction
+	if wasMisled || hasShrunk {
 		return openOnce(ctx, path, opts, wrap)
 	}
 	return s, err

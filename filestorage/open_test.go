@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -114,6 +115,51 @@ func TestReadOnlyOpenChangesNothing(t *testing.T) {
 		if names, err := os.ReadDir(filepath.Dir(path)); err != nil || len(names) != 1 {
 			t.Errorf("%s: there are %v (%v)", name, names, err)
 		}
+	}
+}
+
+// beforeFirstRead is a file that calls run once, when Open has already taken its size.
+type beforeFirstRead struct {
+	filestorage.File
+	run func()
+}
+
+func (f beforeFirstRead) ReadAt(b []byte, off int64) (int, error) {
+	f.run()
+	return f.File.ReadAt(b, off)
+}
+
+// Otherwise a copy or a restore beside a running server fails by chance.
+func TestReadOnlyOpenSurvivesTheAbortOfAVotedTransaction(t *testing.T) {
+	t.Parallel()
+	ctx, path := t.Context(), filepath.Join(t.TempDir(), "Data.fs")
+	writer := openFor(t, path, filestorage.Options{})
+	last := put(t, writer, 1, "committed")
+	txn, err := writer.Begin(ctx, storage.Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := txn.Store(ctx, 2, 0, []byte("aborted")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Vote(ctx); err != nil {
+		t.Fatal(err)
+	}
+	abort := sync.OnceFunc(func() {
+		if err := txn.Abort(ctx); err != nil {
+			t.Error(err)
+		}
+	})
+
+	reader, err := filestorage.OpenWith(ctx, path, filestorage.Options{ReadOnly: true}, func(f filestorage.File) filestorage.File {
+		return beforeFirstRead{f, abort}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	if got, err := reader.LastTID(ctx); got != last || err != nil {
+		t.Errorf("LastTID = %v, %v; want %v", got, err, last)
 	}
 }
 
