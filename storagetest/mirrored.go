@@ -285,6 +285,7 @@ func (p *pair) repair(damaged []string) {
 	}
 	p.resync()
 	p.repairInPlace()
+	p.resync() // a failed repair starts one, and the checks that name its cause need both backends
 }
 
 func (p *pair) repairInPlace() raidstorage.VerifyReport {
