@@ -45,7 +45,8 @@ func (s *site) awaitStatus(host, text string) int {
 func newSite(t *testing.T, n int, moreHosts ...string) *site {
 	t.Helper()
 	names := append([]string{"one", "two"}, moreHosts...)
-	s := &site{t: t, dir: t.TempDir(), election: clustertest.New(2 * time.Second), ports: make(map[string]string)}
+	const lease = 5 * time.Second // on a busy machine, the parallel tests can delay a renewal by more than a second
+	s := &site{t: t, dir: t.TempDir(), election: clustertest.New(lease), ports: make(map[string]string)}
 	for _, name := range names {
 		for _, what := range []string{"zeo", "admin", "members"} {
 			l, err := net.Listen("tcp", fmt.Sprintf("127.44.0.%d:0", n))

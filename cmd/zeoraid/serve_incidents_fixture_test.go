@@ -45,7 +45,6 @@ type neighbors struct {
 
 func newNeighbors(t *testing.T, number int, clustered bool) *neighbors {
 	n := &neighbors{site: newSite(t, number), clustered: clustered, leader: "one", standby: "two", hosts: make(map[string]*runningHost)}
-	n.election = clustertest.New(5 * time.Second)
 	program := "#!/bin/sh\necho $ZEORAID_MIRROR $ZEORAID_EVENT $ZEORAID_WARNING >>'" + n.dir + "/events'\n"
 	testutil.Shell(t, "cat >'"+n.dir+"/event.sh' <<'END'\n"+program+"END\nchmod +x '"+n.dir+"/event.sh'") // a fork must not inherit it open
 	expectOutput(t, exitClean, "created", "backup", "init", n.dir+"/archive")
