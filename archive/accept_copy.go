@@ -1,7 +1,7 @@
 package archive
 
-// A copy between archives adds only later transactions, and an acceptance is not one. The copy therefore repeats the
-// acceptances that the source's base lists (rule B10).
+// A copy between archives adds only later transactions, and an acceptance is not one. The copy therefore takes over
+// the accepted contents that the source's base lists, where it has other ones (rule B10).
 
 import (
 	"context"

@@ -13,8 +13,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // replaceLogo follows "Replace a blob" for the first revision of the logo.
@@ -29,16 +33,16 @@ func (e *exampleServer) replaceLogo(contents string) {
 }
 
 // restoredLogo returns the first revision of the logo in the latest state of an archive.
-func restoredLogo(t *testing.T, archive string, flags ...string) string {
+func restoredLogo(t *testing.T, dir string, flags ...string) string {
 	t.Helper()
 	d := t.TempDir()
-	runExpecting(t, exitClean, "", append([]string{"restore", archive, d + "/Data.fs", "-blob-dir", d + "/blobs"}, flags...)...)
+	runExpecting(t, exitClean, "", append([]string{"restore", dir, d + "/Data.fs", "-blob-dir", d + "/blobs"}, flags...)...)
 	return readText(t, filepath.Join(d, "blobs", blobdir.File(blobdir.Bushy, exampleLogo, minuteTID(0))))
 }
 
-func countBases(t *testing.T, archive string) int {
+func countBases(t *testing.T, dir string) int {
 	t.Helper()
-	bases, err := filepath.Glob(archive + "/base/*/manifest.json")
+	bases, err := filepath.Glob(dir + "/base/*/manifest.json")
 	must(t, err)
 	return len(bases)
 }
@@ -66,9 +70,7 @@ func TestRepeatedCopyBetweenEncryptedArchivesTakesReplacedBlobs(t *testing.T) {
 		t.Errorf("after the second replacement, the copy restores the blob %q", got)
 	}
 
-	if out := runExpecting(t, exitClean, "", copyArgs...); strings.Contains(out, "warning") {
-		t.Errorf("a copy that is up to date says: %s", out)
-	}
+	wantNone(t, runExpecting(t, exitClean, "up to date", copyArgs...), "warning")
 	if n := countBases(t, dest); n != 3 {
 		t.Errorf("the copy has %d bases, want the first and one for each replacement", n)
 	}
@@ -103,13 +105,17 @@ func TestCopyContinuesWithoutAReplacedBlobThatTheSourceHasLost(t *testing.T) {
 	runExpecting(t, exitClean, "", "copy", source, older)
 	e.replaceLogo("[redacted]")
 	e.stop()
+	current := emptyArchive(t, e.root+"/current", nil)
+	runExpecting(t, exitClean, "", "copy", source, current)
 	files, err := filepath.Glob(fmt.Sprintf("%s/blobs/*/%x.*", source, sha256.Sum256([]byte("[redacted]"))))
 	must(t, err, os.Remove(files[0]))
 
 	runExpecting(t, exitClean, "may have its old contents", "copy", source, older, "-allow-missing-blobs")
+	wantNone(t, runExpecting(t, exitClean, "up to date", "copy", source, current, "-allow-missing-blobs"), "warning")
 	fresh := emptyArchive(t, e.root+"/fresh", nil)
 	runExpecting(t, exitRecovering, "1 blob is missing", "copy", source, fresh, "-allow-missing-blobs")
-	for _, dest := range []string{older, fresh} {
+	wantNone(t, runExpecting(t, exitClean, "up to date", "copy", source, fresh, "-allow-missing-blobs"), "warning")
+	for _, dest := range []string{older, current, fresh} {
 		if n := countBases(t, dest); n != 1 {
 			t.Errorf("%s has %d bases, want 1", dest, n)
 		}
@@ -139,5 +145,42 @@ func TestCopyWritesNoBaseForDamageThatIsAcceptedAsItIs(t *testing.T) {
 	runExpecting(t, exitClean, "", copyArgs...)
 	if n := countBases(t, dest); n != 1 {
 		t.Errorf("the copy has %d bases, want 1", n)
+	}
+}
+
+func TestCopyBringsBackNoReplacedBlobThatItHasPackedAway(t *testing.T) {
+	e := newArchivedExample(t, "")
+	c := client(t, e.zeo)
+	commitRecords(t, c, 20, "editor", "", map[storage.OID]string{exampleLogo: blobClassRecord})
+	must(t, c.Close())
+	awaitArchived(t, e.admin, minuteTID(20))
+	e.replaceLogo("[redacted]")
+	e.do("pack")
+	dest := emptyArchive(t, e.root+"/offsite", nil)
+	runExpecting(t, exitClean, "", "copy", e.zeo, dest)
+
+	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7000))
+	runExpecting(t, exitClean, " 1 transaction", "copy", e.root+"/mnt/backup/site", dest)
+	if n := countBases(t, dest); n != 1 {
+		t.Errorf("the copy has %d bases, want 1", n)
+	}
+}
+
+// Otherwise a copy with -follow lists and indexes its destination at each poll.
+func TestCopyComparesReplacedBlobsOnlyOnce(t *testing.T) {
+	e := newArchivedExample(t, "")
+	e.replaceLogo("[redacted]")
+	ctx, private := t.Context(), opening.Private[*archive.Archiver]()
+	source, err := location.Location{Kind: location.Archive, Target: e.root + "/mnt/backup/site"}.Read(ctx, archive.Target{})
+	must(t, err)
+	point := source.(*location.Archived).Point
+	ar, err := archive.NewArchiver(archive.Dir(emptyArchive(t, e.root+"/offsite", nil)), archive.Config{})
+	must(t, err)
+	must(t, ar.Sync(ctx, archive.Source{Storage: source}))
+
+	_, err = private.CopyAccepted(ctx, ar, point, func() { t.Error("the source is reported as damaged") })
+	must(t, err)
+	if !private.HasCopiedAccepted(ar, point) {
+		t.Error("the next poll would compare the replaced blobs again")
 	}
 }

@@ -41,7 +41,7 @@ func privateMethods() map[string]string {
 		"archive.Verify": "reports each step while it runs",
 
 		// A copy between archives takes over replaced blobs.
-		"archive.CopyAccepted":      "repeats the acceptances of the source",
+		"archive.CopyAccepted":      "stores the contents that were accepted in the source",
 		"archive.HasCopiedAccepted": "whether a followed source without new commits has any",
 
 		// Mirrors that are closed while the server runs.
