@@ -244,7 +244,9 @@ func (r *rebuild) run(ctx context.Context) (usable bool, err error) {
 	if err := r.recordLoss(ctx); err != nil {
 		return false, err
 	}
-	r.report(heal.Fault{Outcome: heal.Lost}, nil)
+	if err := r.reportLoss(ctx, heal.Fault{Outcome: heal.Lost}); err != nil {
+		return false, err
+	}
 	return r.passOn(ctx, false)
 }
 
@@ -318,7 +320,9 @@ func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	// Without a replacement the shape is unknown, and a resync must not take the place of the decision.
 	undecided := remedy == blobshape.Ask || err != nil && r.mayHaveToStay()
 	switch {
-	case err != nil, undecided:
+	case err != nil:
+	case undecided:
+		err = r.reportLoss(ctx, heal.Fault{Outcome: heal.Lost, Undecided: true, Difference: difference})
 	case remedy == blobshape.Wait:
 		obstacle = fmt.Errorf("the file may have been replaced on purpose, which another backend would show: %w", r.absent)
 	default:
@@ -328,7 +332,6 @@ func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 	interrupted := changedOrClosed || errors.Is(err, context.DeadlineExceeded) || readers.IsLocal(err)
 	switch {
 	case err == nil && undecided:
-		r.report(heal.Fault{Outcome: heal.Lost, Undecided: true, Difference: difference}, nil)
 		return r.standIn(ctx)
 	case obstacle != nil:
 		r.report(heal.Fault{Outcome: heal.Postponed, Obstacle: obstacle.Error()}, obstacle)
@@ -351,6 +354,15 @@ func (r *rebuild) restore(ctx context.Context) (usable bool, _ error) {
 // mayHaveToStay reports whether the file could be extended or, without dissent, rewritten.
 func (r *rebuild) mayHaveToStay() bool {
 	return !r.readError && !r.f.hasRightSize() && (len(r.bad) == 0 || !r.dissent)
+}
+
+// reportLoss is report for a fault that an operator can accept. It returns errChanged if that has replaced the file
+// meanwhile, because a late report would list the damage again.
+func (r *rebuild) reportLoss(ctx context.Context, fault heal.Fault) error {
+	return r.s.ifUnchanged(ctx, r.f, func() error {
+		r.report(fault, nil)
+		return nil
+	})
 }
 
 // report completes a fault that has its outcome, and passes it on.

@@ -150,3 +150,17 @@ func TestFlagOfARecentFileIsIgnored(t *testing.T) {
 	wantBlob(t, a.Store, one, "good")
 	a.want(t, "good", heal.Repaired)
 }
+
+// Otherwise a download or a backup beside "verify -accept-damage" lists the damage again, and the command fails.
+func TestBlobThatIsAcceptedDuringAReadIsNoFault(t *testing.T) {
+	const replacement = "[redacted]"
+	a, b, backup := backedUp(t, "name")
+	overwrite(t, a.path(), replacement)
+	overwrite(t, b.path(), replacement)
+	backup.asked = func() {
+		_, err := replaceBlob(t, a.Store, one, replacement)
+		check(t, err)
+	}
+	wantBlob(t, a.Store, one, replacement)
+	a.want(t, replacement)
+}
