@@ -137,6 +137,12 @@ func TestHostsWithCertificates(t *testing.T) {
 		}
 	}
 	o.TLS = &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{cert}}
+	o.TLS.VerifyConnection = func(state tls.ConnectionState) error {
+		if state.CurveID != tls.X25519MLKEM768 {
+			t.Errorf("the hosts use the key exchange %v, want a post-quantum one", state.CurveID)
+		}
+		return nil
+	}
 	s := dial(t, o)
 	if _, err := mirrorfixture.Commit(s, 1, "a"); err != nil {
 		t.Error(err)
