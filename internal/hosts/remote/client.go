@@ -23,11 +23,11 @@ type client struct {
 	opts     DialOptions
 	zeo      atomic.Pointer[zeoclient.Storage]
 	offer    atomic.Pointer[offer]
-	idle     chan *rpcConn // a connection kept for the next query
+	idle     chan *keptConn // see conn_pool.go
 	reserved reservations
 	// appending is a connection kept for the next opAppend.
 	appending atomic.Pointer[appendConn]
-	streams   streamPool
+	streams   chan struct{} // a semaphore
 	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
 	// known to hold a transaction, which fixes that version.
 	python2, announced, nonEmpty atomic.Bool
@@ -76,7 +76,12 @@ var (
 )
 
 func newClient(o DialOptions) *client {
-	c := &client{opts: o, idle: make(chan *rpcConn, 1), streams: newStreamPool(), subscribers: make(map[*subscriber]struct{})}
+	c := &client{
+		opts:        o,
+		idle:        make(chan *keptConn, maxIdleConns),
+		streams:     make(chan struct{}, maxStreams),
+		subscribers: make(map[*subscriber]struct{}),
+	}
 	c.adopter = c.adopt
 	c.reserved.conn = make(chan *rpcConn, 1)
 	c.reserved.conn <- nil
@@ -151,11 +156,7 @@ func (c *client) Close() error {
 	c.endCalls()
 	c.reserved.close()
 	c.keepAppendConn(nil)
-	select {
-	case conn := <-c.idle:
-		conn.abort()
-	default:
-	}
+	c.discardIdle()
 	return c.zeo.Load().Close()
 }
 

@@ -250,15 +250,18 @@ func query[T any](ctx context.Context, c *client, op string, r recordArgs, data 
 // the idle connection turns out to be dead, the call is repeated on a new one.
 func repeatable[T any](ctx context.Context, c *client, capability string, m message) (value T, err error) {
 	result, err := withCall(ctx, c, func(ctx context.Context) (message, error) {
-		select {
-		case conn := <-c.idle:
+		switch conn := c.takeIdle(); {
+		case conn == nil:
+		case conn.isDraining(): // the stream may wait for a hung disk, which this call may not need
+			c.keepIdle(conn)
+		default:
 			result, err := c.callAndKeep(ctx, conn, m)
 			if _, gone := errors.AsType[*noResponseError](err); !gone || ctx.Err() != nil {
 				return result, err
 			}
-		default:
+			c.discardIdle()
 		}
-		conn, err := c.dialRPC(ctx, capability)
+		conn, err := c.dialKept(ctx, capability)
 		if err != nil {
 			return m, err
 		}
@@ -270,18 +273,15 @@ func repeatable[T any](ctx context.Context, c *client, capability string, m mess
 	return value, err
 }
 
-// callAndKeep makes a repeatable RPC, and keeps the connection as the idle one if it succeeds.
-func (c *client) callAndKeep(ctx context.Context, conn *rpcConn, m message) (message, error) {
+// callAndKeep makes a repeatable RPC, and keeps the connection if it succeeds.
+func (c *client) callAndKeep(ctx context.Context, conn *keptConn, m message) (message, error) {
 	result, err := conn.call(ctx, m, nil)
-	if err == nil {
-		select {
-		case c.idle <- conn:
-			return result, nil
-		default:
-		}
+	if err != nil {
+		conn.discard()
+		return result, err
 	}
-	conn.abort()
-	return result, err
+	c.keepIdle(conn)
+	return result, nil
 }
 
 // StageBlob implements storage.Mender.

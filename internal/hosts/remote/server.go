@@ -373,7 +373,7 @@ func (s *Server) register(g *grant) *grant {
 }
 
 // maxRPCConns bounds the RPC connections of one session.
-const maxRPCConns = 16 + maxStreams + maxIdleStreams
+const maxRPCConns = 16 + maxStreams + maxIdleConns
 
 // join accepts an RPC connection to an existing session.
 func (s *Server) join(e *Exporter, req request) (*grant, error) {

@@ -34,31 +34,19 @@ const (
 	maxWindow    = 8 << 20
 	windowGrowth = 4
 
-	// maxStreams bounds the open streams of a client, and maxIdleStreams the connections that it
-	// keeps for later ones.
-	maxStreams     = 12
-	maxIdleStreams = 4
+	// maxStreams bounds the open streams of a client.
+	maxStreams = 12
 
 	// defaultCallTimeout is the default of zeoclient.Options.CallTimeout.
 	defaultCallTimeout = 30 * time.Second
 )
 
-// streamPool holds the connections of a client's streams.
-type streamPool struct {
-	open chan struct{} // a semaphore
-	idle chan *streamConn
-}
-
-func newStreamPool() streamPool {
-	return streamPool{open: make(chan struct{}, maxStreams), idle: make(chan *streamConn, maxIdleStreams)}
-}
-
-// acquire waits for a place in p.open. Its timeout is no fault of the backend.
-func (p *streamPool) acquire(ctx context.Context) error {
+// acquireStream waits for a place in c.streams. Its timeout is no fault of the backend.
+func (c *client) acquireStream(ctx context.Context) error {
 	timer := pausetimer.NewTimer(defaultSilence)
 	defer timer.Stop()
 	select {
-	case p.open <- struct{}{}:
+	case c.streams <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -67,34 +55,10 @@ func (p *streamPool) acquire(ctx context.Context) error {
 	}
 }
 
-func (p *streamPool) discardIdle() {
-	for {
-		select {
-		case conn := <-p.idle:
-			conn.discard()
-		default:
-			return
-		}
-	}
-}
-
-// streamConn is a connection that carries one stream after another. Closing the client closes it.
-type streamConn struct {
-	*rpcConn
-	offer      *offer // identifies the session
-	unregister func() bool
-	received   <-chan struct{} // closed when the latest stream has received its result; may be nil
-}
-
-func (c *streamConn) discard() {
-	c.unregister()
-	c.abort()
-}
-
 // stream is the leader's end of a stream. Only its receiver runs concurrently with the caller.
 type stream struct {
 	client *client
-	conn   *streamConn
+	conn   *keptConn
 	ctx    context.Context
 	// wishes, if not nil, returns the arguments that accompany a grant of credit.
 	wishes func() any
@@ -124,7 +88,7 @@ func (c *client) openStream(ctx context.Context, op string, args any, window int
 		return c.requireStream(ctx, op, args, window)
 	}
 	select {
-	case c.streams.open <- struct{}{}:
+	case c.streams <- struct{}{}:
 		s, _ = c.tryStream(ctx, capReadLog, op, args, window)
 	default:
 	}
@@ -135,14 +99,14 @@ func (c *client) openStream(ctx context.Context, op string, args any, window int
 // open, and tries twice, because a kept connection may be dead.
 func (c *client) requireStream(ctx context.Context, op string, args any, window int) (*stream, error) {
 	for retried := false; ; retried = true {
-		if err := c.streams.acquire(ctx); err != nil {
+		if err := c.acquireStream(ctx); err != nil {
 			return nil, err
 		}
 		s, err := c.tryStream(ctx, capSums, op, args, window)
 		if err == nil || retried {
 			return s, err
 		}
-		c.streams.discardIdle()
+		c.discardIdle()
 		if c.reverse == nil {
 			if _, err := c.LastTID(ctx); err != nil { // it reconnects
 				return nil, err
@@ -151,7 +115,7 @@ func (c *client) requireStream(ctx context.Context, op string, args any, window 
 	}
 }
 
-// tryStream makes one attempt to open a stream. It takes over the caller's place in c.streams.open.
+// tryStream makes one attempt to open a stream. It takes over the caller's place in c.streams.
 func (c *client) tryStream(ctx context.Context, capability, op string, args any, window int) (*stream, error) {
 	s := &stream{client: c, ctx: ctx, window: window, unconsumed: window, credit: window, wake: make(chan struct{}, 1)}
 	m, err := newMessage(op, args)
@@ -196,23 +160,11 @@ func (s *stream) start(capability string, m message) error {
 }
 
 // streamConn returns an idle connection to the current session, or a new one.
-func (c *client) streamConn(ctx context.Context, capability string) (*streamConn, error) {
-	offer := c.offer.Load()
-	for {
-		select {
-		case conn := <-c.streams.idle:
-			if conn.offer == offer {
-				return conn, nil
-			}
-			conn.discard()
-		default:
-			conn, err := withCall(ctx, c, func(ctx context.Context) (*rpcConn, error) { return c.dialRPC(ctx, capability) })
-			if err != nil {
-				return nil, err
-			}
-			return &streamConn{rpcConn: conn, offer: offer, unregister: context.AfterFunc(c.ctx, conn.abort)}, nil
-		}
+func (c *client) streamConn(ctx context.Context, capability string) (*keptConn, error) {
+	if conn := c.takeIdle(); conn != nil {
+		return conn, nil
 	}
+	return withCall(ctx, c, func(ctx context.Context) (*keptConn, error) { return c.dialKept(ctx, capability) })
 }
 
 // send sends m. The receiver reports a failure, after the data that has already arrived.
@@ -357,8 +309,7 @@ func (s *stream) check() error {
 
 // close stops the host if necessary, and keeps the connection unless it has failed or may be stuck.
 func (s *stream) close() {
-	pool := &s.client.streams
-	defer func() { <-pool.open }()
+	defer func() { <-s.client.streams }()
 	if s.conn == nil {
 		return
 	}
@@ -366,15 +317,14 @@ func (s *stream) close() {
 	ended := s.ended
 	s.stopped, s.queue = true, nil
 	s.mu.Unlock()
-	if ended == io.EOF || ended == nil && s.err == nil {
-		if ended == nil {
-			s.send(message{Op: msgCancel})
-		}
-		select {
-		case pool.idle <- s.conn:
-			return
-		default:
-		}
+	switch {
+	case ended == io.EOF:
+		s.conn.received = nil
+	case ended == nil && s.err == nil:
+		s.send(message{Op: msgCancel})
+	default:
+		s.conn.discard()
+		return
 	}
-	s.conn.discard()
+	s.client.keepIdle(s.conn)
 }
