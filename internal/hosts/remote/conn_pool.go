@@ -2,8 +2,8 @@ package remote
 
 import "context"
 
-// maxIdleConns bounds the connections that a client keeps for later streams and repeatable RPCs. They share them,
-// because a takeover makes both for each database, and spends most of its time on handshakes.
+// maxIdleConns bounds the connections that a client keeps for later calls. Streams and repeatable RPCs share the
+// pool, because handshakes are the largest cost of a takeover with many databases.
 const maxIdleConns = 5
 
 // keptConn is a connection that carries one call after another. Closing the client closes it.
@@ -52,6 +52,18 @@ func (c *client) takeIdle() *keptConn {
 			return nil
 		}
 	}
+}
+
+// takeDrained is takeIdle without the draining connections. Their streams may wait for a hung disk, which a query may not need.
+func (c *client) takeDrained() *keptConn {
+	for range len(c.idle) {
+		conn := c.takeIdle()
+		if conn == nil || !conn.isDraining() {
+			return conn
+		}
+		c.keepIdle(conn)
+	}
+	return nil
 }
 
 // keepIdle keeps conn for a later call, or closes it if enough are kept.

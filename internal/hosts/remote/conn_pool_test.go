@@ -4,6 +4,7 @@ import (
 	"context"
 	"reflect"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -16,7 +17,9 @@ func (l *madeUpLog) Room(context.Context, bool) (storage.Room, error) { return s
 
 func (h *logHost) askDiskUsage(t *testing.T) {
 	t.Helper()
-	if _, err := h.Room(t.Context(), false); err != nil {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if _, err := h.Room(ctx, false); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -52,8 +55,28 @@ func TestQueryDoesNotWaitForAStoppedStreamFromAHungDisk(t *testing.T) {
 		<-hangs
 		break
 	}
-	h.askDiskUsage(t)
+	for range 2 * maxIdleConns {
+		h.askDiskUsage(t)
+	}
 	if n := h.dials.Load(); n != 3 {
-		t.Errorf("the session, the stream and the query took %d connections, want 3", n)
+		t.Errorf("the session, the stream and the queries took %d connections, want 3", n)
+	}
+}
+
+// A firewall drops all idle connections alike, and each would cost a later call its timeout.
+func TestQueryThatMeetsADeadConnectionDiscardsTheOthers(t *testing.T) {
+	t.Parallel()
+	h := dialLog(t, new(madeUpLog))
+	for range maxIdleConns {
+		conn, err := h.dialKept(t.Context(), capDiskUsage)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn.abort()
+		h.keepIdle(conn)
+	}
+	h.askDiskUsage(t)
+	if n := len(h.idle); n != 1 {
+		t.Errorf("%d connections are kept, want only the new one", n)
 	}
 }

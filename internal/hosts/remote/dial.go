@@ -224,7 +224,7 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(o.Address) // Dial has validated it
 	}
-	// With the default list, each handshake also computes a P-384 key share that no host uses. A takeover makes
+	// Without an explicit list, crypto/tls also computes a second key share, which no host uses. A takeover makes
 	// several handshakes for each database.
 	config.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256, tls.CurveP384}
 	if config.ClientSessionCache != nil {
