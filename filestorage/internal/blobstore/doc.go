@@ -55,5 +55,5 @@
 // A Store is safe for concurrent use, except that methods which mention the commit lock must not run
 // concurrently with each other. Its own locks come after that lock, in the order Store.healing,
 // Store.replacing, deferredDirs.syncing, and then one of directory.mkdirLock, bulkSync.mu and table.mu. The
-// others are never held across I/O or while taking a lock.
+// others are never held across I/O or while taking a lock. A read reports a loss to the peers with Store.replacing held.
 package blobstore

@@ -356,8 +356,8 @@ func (r *rebuild) mayHaveToStay() bool {
 	return !r.readError && !r.f.hasRightSize() && (len(r.bad) == 0 || !r.dissent)
 }
 
-// reportLoss is report for a fault that an operator can accept. It returns errChanged if that has replaced the file
-// meanwhile, because a late report would list the damage again.
+// reportLoss is report for a fault that an operator can accept. It returns errChanged if the file was replaced
+// meanwhile, because a late report would list the accepted damage again.
 func (r *rebuild) reportLoss(ctx context.Context, fault heal.Fault) error {
 	return r.s.ifUnchanged(ctx, r.f, func() error {
 		r.report(fault, nil)

@@ -164,3 +164,26 @@ func TestBlobThatIsAcceptedDuringAReadIsNoFault(t *testing.T) {
 	wantBlob(t, a.Store, one, replacement)
 	a.want(t, replacement)
 }
+
+// reportTo are peers that pass the faults to a function.
+type reportTo struct {
+	*replica
+	report func(heal.Fault)
+}
+
+func (p reportTo) Report(f heal.Fault) { p.report(f) }
+
+func TestNoAcceptanceCanOvertakeTheReportOfALoss(t *testing.T) {
+	a, b := pair(t, "good")
+	overwrite(t, a.path(), "gold")
+	overwrite(t, b.path(), "food")
+	a.opts.Peers = reportTo{a, func(f heal.Fault) {
+		if a.replacing.TryLock() {
+			a.replacing.Unlock()
+			t.Error("the file can be replaced before its loss is listed")
+		}
+		a.Report(f)
+	}}
+	a.wantRefused(t)
+	a.want(t, "gold", heal.Lost)
+}
