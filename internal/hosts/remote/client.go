@@ -28,6 +28,7 @@ type client struct {
 	// appending is a connection kept for the next opAppend.
 	appending atomic.Pointer[appendConn]
 	streams   chan struct{} // a semaphore
+	covering  chan struct{} // a lock for Coverage
 	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
 	// known to hold a transaction, which fixes that version.
 	python2, announced, nonEmpty atomic.Bool
@@ -80,6 +81,7 @@ func newClient(o DialOptions) *client {
 		opts:        o,
 		idle:        make(chan *keptConn, maxIdleConns),
 		streams:     make(chan struct{}, maxStreams),
+		covering:    make(chan struct{}, 1),
 		subscribers: make(map[*subscriber]struct{}),
 	}
 	c.adopter = c.adopt

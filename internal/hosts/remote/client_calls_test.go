@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -204,15 +206,37 @@ func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
 	}
 }
 
-func TestQueriesOfTheDiskUsageShareAConnection(t *testing.T) {
-	t.Parallel()
+// dialCounting returns a file backend on another host, and the number of connections to it.
+func dialCounting(t *testing.T) (_ storage.Storage, dials *atomic.Int32) {
 	o := dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, fileWithBlobs(t))}), 1)
-	var dials atomic.Int32
+	dials = new(atomic.Int32)
 	o.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		dials.Add(1)
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
-	s := dial(t, o)
+	return dial(t, o), dials
+}
+
+func TestSimultaneousQueriesOfTheSumsShareAConnection(t *testing.T) {
+	t.Parallel()
+	s, dials := dialCounting(t)
+	var asking sync.WaitGroup
+	for range 5 {
+		asking.Go(func() {
+			if _, err := sumkeeper.Of(s).Coverage(t.Context()); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	asking.Wait()
+	if n := dials.Load(); n != 2 {
+		t.Errorf("the session and five queries took %d connections, want 2", n)
+	}
+}
+
+func TestQueriesOfTheDiskUsageShareAConnection(t *testing.T) {
+	t.Parallel()
+	s, dials := dialCounting(t)
 	for range 5 {
 		if _, err := s.(storage.RoomTeller).Room(t.Context(), false); err != nil {
 			t.Fatal(err)

@@ -250,6 +250,13 @@ func (c *client) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
 	if !c.offer.Load().has(capSums) {
 		return sumkeeper.Coverage{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
 	}
+	// A start asks twice at once. Taking turns saves a handshake for each database.
+	select {
+	case c.covering <- struct{}{}:
+		defer func() { <-c.covering }()
+	case <-ctx.Done():
+		return sumkeeper.Coverage{}, ctx.Err()
+	}
 	return repeatable[sumkeeper.Coverage](ctx, c, capSums, message{Op: opCoverage})
 }
 
