@@ -1,9 +1,12 @@
 package config
 
 import (
+	"context"
 	"log/slog"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -56,11 +59,23 @@ func (o *Opened) startScheduler(name string, k *Mirror, logger *slog.Logger) err
 	disks := o.Monitors[name]
 	s, err := autopack.New(autopack.Config{
 		Mirror: o.Mirrors[name], Schedule: k.PackSchedule, PackLimit: o.backups[name].PackLimit, Logger: logger.With("storage", name),
-		DiskUsage: func(backend string) storage.Room { return disks.Room(backend).Room },
+		DiskUsage: func(backend string) storage.Room { return measuredUsage(disks, backend) },
 	})
 	if err != nil {
 		return err
 	}
 	o.Schedulers[name] = s
 	return nil
+}
+
+// measuredUsage returns the last known disk usage of a backend. It waits briefly for the first measurement, because
+// a pack can be due at the start, and must not fill a disk.
+func measuredUsage(disks *monitor.Monitor, backend string) storage.Room {
+	const diskWait = 2 * time.Second
+	if disks.Room(backend).Data < 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), diskWait)
+		defer cancel()
+		disks.Refresh(ctx)
+	}
+	return disks.Room(backend).Room
 }

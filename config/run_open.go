@@ -108,13 +108,22 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 	return newOpened(nil, nil).openAll(ctx, c, logger, start)
 }
 
+// measureAfterTakeover is how long a new leader leaves its processors and disks to the clients that have waited for
+// it. With many databases, the first measurements of their disks would prolong that wait.
+const measureAfterTakeover = 500 * time.Millisecond
+
 // startJobs starts the monitor, the backups and the pack scheduler of an open mirror.
 func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Logger) error {
 	mirror := o.Storages[name].(*raidstorage.Mirror)
+	var delay time.Duration
+	if o.term != nil {
+		delay = measureAfterTakeover
+	}
 	m, err := monitor.New(monitor.Config{
 		Mirror:    mirror,
 		Name:      name,
 		LeastFree: k.LeastFree,
+		Delay:     delay,
 		Program:   k.OnEvent,
 		Logger:    logger.With("storage", name),
 	})

@@ -78,15 +78,18 @@ func (m *Monitor) queryAll() {
 	maps.DeleteFunc(m.disks, func(name string, r *diskState) bool { return !present[name] && !r.querying && !r.counting })
 }
 
+func (m *Monitor) diskLocked(name string) *diskState {
+	if m.disks[name] == nil {
+		m.disks[name] = &diskState{last: unknownUsage(), abandoned: new(int)}
+	}
+	return m.disks[name]
+}
+
 // query starts the queries for one backend that are due and not in progress.
 func (m *Monitor) query(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r := m.disks[name]
-	if r == nil {
-		r = &diskState{last: unknownUsage(), abandoned: new(int)}
-		m.disks[name] = r
-	}
+	r := m.diskLocked(name)
 	if m.ctx.Err() != nil {
 		return
 	}
@@ -299,13 +302,15 @@ func (m *Monitor) Refresh(ctx context.Context) {
 		return
 	}
 	var pending []*bool // the flags of the queries that queryAll is about to start
+	backends := m.cfg.Mirror.Status().Backends
 	m.mu.Lock()
-	for _, r := range m.disks {
+	for _, b := range backends {
+		r := m.diskLocked(b.Name)
 		if r.querying {
 			continue
 		}
 		pending = append(pending, &r.querying)
-		if r.mayRecount() {
+		if isDue := r.nextCount.IsZero() && !r.counting; isDue || r.mayRecount() {
 			r.nextCount = time.Time{}
 			pending = append(pending, &r.counting)
 		}

@@ -25,6 +25,8 @@ type Config struct {
 	LeastFree int64
 	// Interval is the time between measurements of disk usage. The default is 30 s.
 	Interval time.Duration
+	// Delay postpones the first measurement, unless [Monitor.Refresh] or a change of the backends causes it.
+	Delay time.Duration
 	// BlobInterval is the time between measurements of the blobs' size, each of which visits every blob
 	// file. The default is 1 h. The Monitor waits at least ten times as long as the last measurement
 	// took.
@@ -83,7 +85,7 @@ func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).runPr
 
 // newMonitor is New with a replaceable function for running the program.
 func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) error) (*Monitor, error) {
-	if cfg.Mirror == nil || min(cfg.Interval, cfg.BlobInterval, cfg.ProgramTimeout, cfg.Settle) < 0 {
+	if cfg.Mirror == nil || min(cfg.Interval, cfg.Delay, cfg.BlobInterval, cfg.ProgramTimeout, cfg.Settle) < 0 {
 		return nil, &storage.InvalidError{Op: "monitor", Reason: "Mirror must be set, and durations must not be negative"}
 	}
 	cfg.Name = cmp.Or(cfg.Name, cfg.Mirror.Name())
@@ -170,9 +172,11 @@ func (m *Monitor) Close() error {
 func (m *Monitor) watch(events <-chan raidstorage.Event) {
 	ticker := time.NewTicker(m.cfg.Interval)
 	defer ticker.Stop()
-	m.queryAll()
+	first := time.After(m.cfg.Delay)
 	for {
 		select {
+		case <-first:
+			m.queryAll()
 		case e, ok := <-events:
 			if !ok {
 				return
