@@ -250,7 +250,7 @@ func query[T any](ctx context.Context, c *client, op string, r recordArgs, data 
 // the idle connection turns out to be dead, the call is repeated on a new one.
 func repeatable[T any](ctx context.Context, c *client, capability string, m message) (value T, err error) {
 	result, err := withCall(ctx, c, func(ctx context.Context) (message, error) {
-		if conn := c.takeDrained(); conn != nil {
+		if conn := c.takeReady(); conn != nil {
 			result, err := c.callAndKeep(ctx, conn, m)
 			if _, gone := errors.AsType[*noResponseError](err); !gone || ctx.Err() != nil {
 				return result, err

@@ -54,8 +54,8 @@ func (c *client) takeIdle() *keptConn {
 	}
 }
 
-// takeDrained is takeIdle without the draining connections. Their streams may wait for a hung disk, which a query may not need.
-func (c *client) takeDrained() *keptConn {
+// takeReady is takeIdle without the draining connections. Their streams may wait for a hung disk, which a query may not need.
+func (c *client) takeReady() *keptConn {
 	for range len(c.idle) {
 		conn := c.takeIdle()
 		if conn == nil || !conn.isDraining() {

@@ -250,7 +250,7 @@ func (c *client) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
 	if !c.offer.Load().has(capSums) {
 		return sumkeeper.Coverage{}, &storage.UnsupportedError{Storage: c.Name(), Capability: capSums}
 	}
-	// A start asks twice at once. Taking turns saves a handshake for each database.
+	// Startup and the watcher of the session call this concurrently. Serializing them saves a handshake for each database.
 	select {
 	case c.covering <- struct{}{}:
 		defer func() { <-c.covering }()
