@@ -3,8 +3,8 @@ package config
 import (
 	"context"
 	"log/slog"
-	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -56,10 +56,9 @@ func (b *builder) checkSchedule(s *section, v autopack.Schedule) autopack.Schedu
 // startScheduler starts the pack scheduler of an open mirror, after its monitor and backups. It runs
 // even without a schedule, because a reload may add one.
 func (o *Opened) startScheduler(name string, k *Mirror, logger *slog.Logger) error {
-	disks := o.Monitors[name]
 	s, err := autopack.New(autopack.Config{
 		Mirror: o.Mirrors[name], Schedule: k.PackSchedule, PackLimit: o.backups[name].PackLimit, Logger: logger.With("storage", name),
-		DiskUsage: func(backend string) storage.Room { return measuredUsage(disks, backend) },
+		DiskUsage: diskUsageOf(o.Mirrors[name], o.Monitors[name]),
 	})
 	if err != nil {
 		return err
@@ -68,14 +67,17 @@ func (o *Opened) startScheduler(name string, k *Mirror, logger *slog.Logger) err
 	return nil
 }
 
-// measuredUsage returns the last known disk usage of a backend. It waits briefly for the first measurement, because
-// a pack can be due at the start, and must not fill a disk.
-func measuredUsage(disks *monitor.Monitor, backend string) storage.Room {
-	const diskWait = 2 * time.Second
-	if disks.Room(backend).Data < 0 {
-		ctx, cancel := context.WithTimeout(context.Background(), diskWait)
-		defer cancel()
-		disks.Refresh(ctx)
+// diskUsageOf returns [autopack.Config.DiskUsage]. It measures a backend that the monitor has not measured yet,
+// because a pack can be due at the start.
+func diskUsageOf(mirror *raidstorage.Mirror, disks *monitor.Monitor) func(context.Context, string) storage.Room {
+	return func(ctx context.Context, backend string) storage.Room {
+		last := disks.Room(backend).Room
+		if last.Data >= 0 {
+			return last
+		}
+		if now, err := mirror.AskRoom(ctx, backend, false); err == nil {
+			return now
+		}
+		return last
 	}
-	return disks.Room(backend).Room
 }

@@ -25,7 +25,7 @@ func TestSchedulerKnowsTheFreeSpaceBeforeTheMonitorHasMeasuredIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer disks.Close()
-	if usage := measuredUsage(disks, "a"); usage.Free < 0 || usage.Data < 0 {
+	if usage := diskUsageOf(mirror, disks)(t.Context(), "a"); usage.Free < 0 || usage.Data < 0 {
 		t.Errorf("the scheduler gets %+v", usage)
 	}
 }

@@ -310,7 +310,7 @@ func (m *Monitor) Refresh(ctx context.Context) {
 			continue
 		}
 		pending = append(pending, &r.querying)
-		if isDue := r.nextCount.IsZero() && !r.counting; isDue || r.mayRecount() {
+		if r.mayRecount() {
 			r.nextCount = time.Time{}
 			pending = append(pending, &r.counting)
 		}

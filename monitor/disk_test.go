@@ -162,15 +162,15 @@ func TestDelayedFirstMeasurementComesByItselfOrOnRequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := new(disk)
-		d.set(raidstorage.Room{Data: 200, Blobs: 300}, nil)
 		cfg := monitor.Config{Mirror: newMirror(t, map[string]*disk{"a": d, "b": {}}), Delay: time.Second}
 		left, asked := newMonitor(t, cfg), newMonitor(t, cfg)
 		synctest.Wait()
-		d.count = make(chan struct{})
-		time.AfterFunc(time.Millisecond, func() { close(d.count) })
+		answers := make(chan struct{})
+		d.set(raidstorage.Room{Data: 200, Blobs: 300}, answers)
+		time.AfterFunc(time.Millisecond, func() { close(answers) })
 		asked.Refresh(t.Context())
-		if got := [2]int64{left.Room("a").Size(), asked.Room("a").Size()}; got != [2]int64{-1, 500} {
-			t.Errorf("without and with Refresh, the sizes are %v, want [-1 500]", got)
+		if got := [2]int64{left.Room("a").Data, asked.Room("a").Data}; got != [2]int64{-1, 200} {
+			t.Errorf("without and with Refresh, the data has %v bytes, want [-1 200]", got)
 		}
 		time.Sleep(cfg.Delay)
 		if size := left.Room("a").Size(); size != 500 {

@@ -25,7 +25,8 @@ type Config struct {
 	LeastFree int64
 	// Interval is the time between measurements of disk usage. The default is 30 s.
 	Interval time.Duration
-	// Delay postpones the first measurement, unless [Monitor.Refresh] or a change of the backends causes it.
+	// Delay postpones the first periodic measurement. [Monitor.Refresh], [Monitor.SetLeastFree] and changes of
+	// the backends still measure at once.
 	Delay time.Duration
 	// BlobInterval is the time between measurements of the blobs' size, each of which visits every blob
 	// file. The default is 1 h. The Monitor waits at least ten times as long as the last measurement

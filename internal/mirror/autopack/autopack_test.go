@@ -97,7 +97,7 @@ func (s *site) start() {
 	}})
 	s.must(err)
 	s.scheduler, err = autopack.New(autopack.Config{Mirror: s.mirror, Schedule: s.schedule("daily 03:00 UTC"), Clock: clock, PackLimit: limit,
-		DiskUsage: func(string) storage.Room {
+		DiskUsage: func(context.Context, string) storage.Room {
 			return storage.Room{Data: 1 << 30, Free: s.free.Load(), PackSpace: s.packSpace.Load()}
 		}})
 	s.must(err)

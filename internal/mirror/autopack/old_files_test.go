@@ -1,6 +1,7 @@
 package autopack_test
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -29,10 +30,11 @@ func TestRunOnAnIdleMirrorEndsTheOldFile(t *testing.T) {
 			s.must(err)
 		}
 		s.must(m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID}))
-		scheduler, err := autopack.New(autopack.Config{Mirror: m, Schedule: s.schedule("daily 03:00 UTC"), DiskUsage: func(name string) storage.Room {
+		usage := func(_ context.Context, name string) storage.Room {
 			room, _ := m.AskRoom(t.Context(), name, false) // the test fails without it
 			return room
-		}})
+		}
+		scheduler, err := autopack.New(autopack.Config{Mirror: m, Schedule: s.schedule("daily 03:00 UTC"), DiskUsage: usage})
 		s.must(err)
 		defer func() { s.must(errors.Join(scheduler.Close(), m.Close())) }()
 		for _, kept := range []bool{true, false} {

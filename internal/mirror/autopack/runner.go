@@ -216,7 +216,7 @@ func packed(st raidstorage.Status, through storage.TID) bool {
 // Otherwise an idle mirror would keep them for ever.
 func (r *runner) removeOldFiles(ctx context.Context, st raidstorage.Status) {
 	hasOld := func(b raidstorage.BackendStatus) bool {
-		files := r.DiskUsage(b.Name).OldFiles
+		files := r.DiskUsage(ctx, b.Name).OldFiles
 		return files != nil && slices.ContainsFunc(*files, func(f storage.OldFile) bool { return f.Kind == olddata.Packed })
 	}
 	if r.DiskUsage == nil || st.Condition != raidstorage.Optimal || !slices.ContainsFunc(st.Backends, hasOld) {
@@ -295,7 +295,7 @@ func (r *runner) checkSpace(ctx context.Context, st raidstorage.Status, opts sto
 	}
 	var estimate *storage.PackEstimate
 	for _, name := range st.Membership.InSync {
-		usage := r.DiskUsage(name)
+		usage := r.DiskUsage(ctx, name)
 		space := cmp.Or(usage.PackSpace, usage.Free)
 		if space < 0 || space >= usage.Data {
 			continue
