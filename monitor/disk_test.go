@@ -168,7 +168,9 @@ func TestDelayedFirstMeasurementComesByItselfOrOnRequest(t *testing.T) {
 		answers := make(chan struct{})
 		d.set(raidstorage.Room{Data: 200, Blobs: 300}, answers)
 		time.AfterFunc(time.Millisecond, func() { close(answers) })
+		d.count = make(chan struct{}) // Refresh must not wait for a first count, which can take hours
 		asked.Refresh(t.Context())
+		close(d.count)
 		if got := [2]int64{left.Room("a").Data, asked.Room("a").Data}; got != [2]int64{-1, 200} {
 			t.Errorf("without and with Refresh, the data has %v bytes, want [-1 200]", got)
 		}
