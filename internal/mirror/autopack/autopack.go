@@ -65,7 +65,8 @@ type Config struct {
 	// PackLimit is the mirror's [raidstorage.Config.PackLimit]. A run waits until the limit has reached
 	// its pack time.
 	PackLimit func() (storage.TID, error)
-	// DiskUsage returns the disk usage of a backend. A run fails instead of filling a disk.
+	// DiskUsage returns the disk usage of a backend, and may block until ctx is done. A run fails instead of filling a
+	// disk, unless the usage is unknown.
 	DiskUsage func(ctx context.Context, backend string) storage.Room
 	// Clock is the wall clock. The default is [time.Now].
 	Clock  func() time.Time

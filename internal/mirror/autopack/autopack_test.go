@@ -32,6 +32,7 @@ type site struct {
 
 	skew, free, packs atomic.Int64
 	packSpace         atomic.Int64
+	diskHangs         atomic.Bool // when its usage is measured
 	archived          atomic.Uint64
 	notesLeft         atomic.Int64 // writes until the store rejects notes
 }
@@ -97,7 +98,11 @@ func (s *site) start() {
 	}})
 	s.must(err)
 	s.scheduler, err = autopack.New(autopack.Config{Mirror: s.mirror, Schedule: s.schedule("daily 03:00 UTC"), Clock: clock, PackLimit: limit,
-		DiskUsage: func(context.Context, string) storage.Room {
+		DiskUsage: func(ctx context.Context, _ string) storage.Room {
+			if s.diskHangs.Load() {
+				<-ctx.Done()
+				return storage.Room{Data: -1, Free: -1}
+			}
 			return storage.Room{Data: 1 << 30, Free: s.free.Load(), PackSpace: s.packSpace.Load()}
 		}})
 	s.must(err)
@@ -192,6 +197,14 @@ func TestRunsOnce(t *testing.T) {
 	})
 	simulate(t, "after a restart within the window", func(s *site) {
 		s.restart(20 * time.Minute)
+		s.want(1, "last ok", false)
+	})
+	simulate(t, "at once after a shutdown during the check of the free space", func(s *site) {
+		s.diskHangs.Store(true)
+		s.work(11 * time.Minute)
+		s.want(0, "running", false)
+		s.diskHangs.Store(false)
+		s.restart(0)
 		s.want(1, "last ok", false)
 	})
 	simulate(t, "after a shutdown during the pack", func(s *site) {

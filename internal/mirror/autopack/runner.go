@@ -312,7 +312,7 @@ func (r *runner) checkSpace(ctx context.Context, st raidstorage.Status, opts sto
 				name, plaintext.Size(space), plaintext.Size(need))
 		}
 	}
-	return nil
+	return ctx.Err() // a shutdown may have cut a measurement short
 }
 
 // finish records the final result of a run.
