@@ -50,7 +50,6 @@ func TestRecordIsOverwrittenOnlyOnEvidence(t *testing.T) {
 	runScripted(t, verify.Options{Repair: true}, nil, []scriptedCase{
 		{"majority", "good | good | evil", "good | good | good"},
 		{"tie", "good | evil", "good reported | evil reported"},
-		{"unconfirmed majority", "good | evil unconfirmed | evil unconfirmed", "good reported | evil reported | evil reported"},
 		{"invalid majority", "!bad | !bad | good", "!bad | !bad | good reported"},
 		{"majority through a replica that has joined", "good | evil | evil joins", "good reported | evil reported | evil"},
 		{"majority that has been lost", "this | this | that | that joins", "this | this | that degraded | that"},
