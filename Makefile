@@ -1,6 +1,10 @@
 # Shortcuts for the checks in .ci/run; docs/testing.md describes them.
 .PHONY: build test lint check campaigns mutants dist
 
+# The settings of a release and of .ci/run, so that all of them share one build cache.
+export CGO_ENABLED := 0
+export GOFLAGS += -trimpath
+
 build:
 	go build -o zeoraid ./cmd/zeoraid
 
