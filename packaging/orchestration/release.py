@@ -16,8 +16,8 @@ from pauses import WRITER, measured
 CHART = PROJECT / "packaging/helm"
 HOSTS = [f"db-zeoraid-{i}" for i in range(5)]
 CLIENTS = 2
-RELEASED = "8aa451a6"  # the newest release, as in .ci/containers
-RELEASED_IMAGE = "zeoraid:0.9.0"
+RELEASED = "1e149d77"  # the newest release, as in .ci/containers
+RELEASED_IMAGE = "zeoraid:0.10.0"
 
 
 def block(words: str, replacements: dict[str, str] | None = None) -> str:

@@ -26,10 +26,13 @@ func TestStoredGeneration(t *testing.T) {
 		makeGeneration(t, filepath.Join(dir, "generation"))
 	}
 	for _, fixture := range released(t, "generation") {
-		for name, lose := range map[string]func(t *testing.T, state string){
-			"in the record": func(t *testing.T, state string) { must(t, os.Remove(state+"/generation.json")) },
-			"in the note":   dropGeneration,
-		} {
+		places := map[string]func(t *testing.T, state string){"in the record": func(*testing.T, string) {}}
+		// Up to 0.9.0, a note had a copy of the generation. Either one must be enough.
+		if _, err := os.Stat(fixture + "/state/generation.json"); err == nil {
+			places["in the record"] = func(t *testing.T, state string) { must(t, os.Remove(state+"/generation.json")) }
+			places["in the note"] = dropGeneration
+		}
+		for name, lose := range places {
 			t.Run(filepath.Base(filepath.Dir(fixture))+" "+name, func(t *testing.T) {
 				dir, want := t.TempDir(), listing(t, fixture+"/contents.txt")
 				must(t, os.CopyFS(dir, os.DirFS(fixture)))

@@ -17,7 +17,7 @@ import (
 )
 
 // releasedCommit is the last release, the only one that can share a cluster with this one.
-const releasedCommit = "8aa451a6"
+const releasedCommit = "1e149d77"
 
 // releasedPythonClient returns a directory with the Python package of the last release.
 func releasedPythonClient(t *testing.T) string {
@@ -115,13 +115,19 @@ func TestRollingUpgrade(t *testing.T) {
 	restart(one, old)
 	settled()
 
-	t.Log("the old standby prevents a change of the databases")
+	t.Log("the old standby takes part in a change of the databases")
+	reload := func() {
+		t.Helper()
+		if code, text := run(c.leader(ctx), "reload"); code != 0 {
+			t.Fatalf("reload: %d, %s", code, text)
+		}
+		settled()
+	}
 	shop := "<raidstorage shop>\nstate-dir $(STATE)-shop\n<filestorage a>\nhost two\npath " + two.dir() + "/shop.fs\n</filestorage>\n</raidstorage>\n"
 	edit("<zeo>", shop+"<zeo>")
-	if code, text := run(two, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot add or remove databases") {
-		t.Fatalf("reload: %d, %s", code, text)
-	}
+	reload()
 	edit(shop, "")
+	reload()
 
 	t.Log("a switchover to the old version and back, which completes the upgrade")
 	switchOver(one)

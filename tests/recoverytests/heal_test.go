@@ -15,7 +15,7 @@ import (
 )
 
 // releasedCommit is the last release.
-const releasedCommit = "8aa451a6"
+const releasedCommit = "1e149d77"
 
 // rot flips a bit in the newest key of the host's log, and in a blob. The result fails until both are repaired. The
 // clients must be paused.

@@ -11,7 +11,7 @@ import (
 
 // Next is the number of the newest section of CHANGELOG.md. Untagged builds are development
 // versions of at least this release.
-const Next = "0.10.0"
+const Next = "0.11.0"
 
 // Version identifies a build.
 type Version struct {
