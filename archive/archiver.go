@@ -283,6 +283,11 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	defer watcher.Wait()
 	watched := source // a copy, because the loop changes source
 	watcher.Go(func() { ar.WatchClaims(stop, watched) })
+	unanswered, endPrecheck := context.WithCancel(stop)
+	defer endPrecheck()
+	if ar.verdict != nil {
+		watcher.Go(func() { ar.precheck(unanswered, watched) })
+	}
 	retry := ar.newBackoff()
 	var s *session
 	for stop.Err() == nil {
@@ -290,6 +295,7 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 		started := time.Now()
 		s, err = ar.connect(work, source)
 		ar.answered()
+		endPrecheck()
 		if s == nil && err == nil {
 			ar.state.empty()
 			_ = backoff.Sleep(stop, ar.pollInterval())

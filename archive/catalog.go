@@ -206,8 +206,8 @@ func (a *Archive) list(ctx context.Context, prefixes ...string) (objects []Objec
 	return objects, nil
 }
 
-// loadRuns returns the runs, oldest first, without their segments and bases.
-func (a *Archive) loadRuns(ctx context.Context) ([]*run, error) {
+// listRuns returns a catalog of the runs, in any order. They are unknown until they are read.
+func (a *Archive) listRuns(ctx context.Context) (*catalog, error) {
 	objects, err := a.list(ctx, "runs/")
 	if err != nil {
 		return nil, err
@@ -222,18 +222,29 @@ func (a *Archive) loadRuns(ctx context.Context) ([]*run, error) {
 			c.runOf(id, o).document.add(o)
 		}
 	}
-	runs := c.runs
-	err = parallel(ctx, runs, func(ctx context.Context, r *run) error {
-		doc := run{id: r.id}
-		err := a.readDocument(ctx, &r.document, &doc)
-		doc.document, doc.last = r.document, doc.After.tid()
-		if r.document.data != nil {
-			*r = doc
-		}
-		return err
-	})
-	slices.SortFunc(runs, compareRuns)
-	return runs, err
+	return c, nil
+}
+
+// readRun replaces r with the contents of its document, if that is usable.
+func (a *Archive) readRun(ctx context.Context, r *run) error {
+	doc := run{id: r.id}
+	err := a.readDocument(ctx, &r.document, &doc)
+	doc.document, doc.last = r.document, doc.After.tid()
+	if r.document.data != nil {
+		*r = doc
+	}
+	return err
+}
+
+// loadRuns returns the runs, oldest first, without their segments and bases.
+func (a *Archive) loadRuns(ctx context.Context) ([]*run, error) {
+	c, err := a.listRuns(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = parallel(ctx, c.runs, a.readRun)
+	slices.SortFunc(c.runs, compareRuns)
+	return c.runs, err
 }
 
 // loadCatalog lists the archive. It ignores objects whose keys it does not know. It lists in the
@@ -250,13 +261,7 @@ func (a *Archive) loadCatalog(ctx context.Context) (*catalog, error) {
 	for _, r := range c.runs {
 		c.byID[r.id] = r
 	}
-	for _, o := range objects {
-		if path := strings.Split(o.Key, "/"); len(path) == 3 && path[0] == "log" {
-			c.addSegment(o, path[1], path[2])
-		} else if len(path) == 3 {
-			c.addToBase(o, path[1], path[2])
-		}
-	}
+	c.addData(objects)
 	slices.SortFunc(c.runs, compareRuns)
 	var bases []*base
 	expired := true // release 0.3.0 expires a run without its copy
@@ -345,6 +350,17 @@ func parseSegment(o Object, name string) (segment, bool) {
 	after, err1 := storage.ParseTID(f[0])
 	through, err2 := storage.ParseTID(f[1])
 	return segment{o, after, through}, err1 == nil && err2 == nil
+}
+
+// addData files the objects below log/ and base/.
+func (c *catalog) addData(objects []Object) {
+	for _, o := range objects {
+		if path := strings.Split(o.Key, "/"); len(path) == 3 && path[0] == "log" {
+			c.addSegment(o, path[1], path[2])
+		} else if len(path) == 3 {
+			c.addToBase(o, path[1], path[2])
+		}
+	}
 }
 
 func (c *catalog) addSegment(o Object, runID, name string) {

@@ -21,7 +21,8 @@ type privateLink = opening.Link[privateAPI]
 // Judge makes [Archiver.Run] report whether its source is outdated. It must be called before Run.
 //
 // verdict gets the reason, which has a [Hint], or nil. run is the [Target.Run] of the missing commits, or "".
-// answered is called when no verdict is imminent any more, also after a failure.
+// answered is called when commits need not wait for a verdict any more, also after a failure. It must be safe for
+// concurrent use.
 func (privateAPI) Judge(ar *Archiver, verdict func(outdated error, run string), answered func()) {
 	ar.verdict, ar.answered = verdict, answered
 }

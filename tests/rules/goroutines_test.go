@@ -88,6 +88,7 @@ func starters() []string {
 		"config/run_open.go closeConcurrently",                              // waits itself
 		"archive/archiver.go follow",                                        // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",           // pipeline.close waits
+		"archive/precheck.go loadEnds",                                      // waits itself
 		"archive/parts.go add",                                              // writeParts waits
 		"archive/blob_fetcher.go advance",                                   // blobFetcher.close waits
 		"archive/copier.go startBlob",                                       // copier.close waits
