@@ -150,11 +150,13 @@ func describeLoss(undecided []*history) (run string, alert error) {
 		ends = append(ends, fmt.Sprintf("%s in run %s", when(h.head.last), h.head.id))
 	}
 	if len(ends) > 0 {
-		hint := "to accept the loss, run: " + adoptCommand
+		// A clone has the id of its original, so an idle original cannot distinguish a clone's commits from lost ones.
+		hint := "if a clone has made them, stop it and remove its <backup> section; after that, or to accept the loss, run: " + adoptCommand
 		if i := slices.IndexFunc(undecided, func(h *history) bool { return len(h.ranges()) > 0 }); i >= 0 {
 			run = undecided[i].head.id
 		}
-		alert = newError(nil, hint, "the database has gone back in time: it lacks archived commits, up to %s", strings.Join(ends, " and "))
+		alert = newError(nil, hint, "the database has gone back in time, or a clone of this server has written to its archive: "+
+			"it lacks archived commits, up to %s", strings.Join(ends, " and "))
 	}
 	return run, alert
 }

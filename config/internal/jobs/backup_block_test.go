@@ -215,3 +215,31 @@ func TestLateAnswerBlocksAndOutlastsAFailover(t *testing.T) {
 		image.wantBlocked(wentBack)
 	})
 }
+
+func TestBlockByACloneNamesItBeforeTheRestore(t *testing.T) {
+	withMachine(t, func(m *machine) {
+		m.image().work()
+		m.start()
+		m.wantBlocked("a clone of this server has written")
+		synctest.Wait()
+		_, refusal := mirrorfixture.Commit(m.mirror, 1, "monday")
+		texts := []string{refusal.Error()}
+		for _, alert := range m.backups.Refresh()[0].Alerts {
+			if alert.Kind == archive.AlertWentBack {
+				texts = append(texts, alert.Hint)
+			}
+		}
+		if len(texts) != 2 {
+			m.T.Fatalf("want the refusal and one alert, got %q", texts)
+		}
+		for _, text := range texts {
+			before, after, _ := strings.Cut(text, "restore run")
+			if !strings.Contains(before, "rule out a clone") || !strings.Contains(after, "if a clone has made them, stop it") {
+				m.T.Errorf("the advice does not begin with the clone, or has no remedy for it: %s", text)
+			}
+		}
+		m.adopt()
+		time.Sleep(30 * time.Second)
+		m.wantCommit()
+	})
+}
