@@ -131,7 +131,8 @@ func (p *Plan) Make(ctx context.Context) error {
 		p.choose, p.checkForeign, p.avoidPacks, // the sources
 		p.align, p.keepReferences, p.narrow, // their ends
 		p.assign, p.checkBlobDirs, p.checkBlobWriters, p.measure, p.checkSpace, // the targets
-		p.warnOfUnseenServer, p.warnOfUndecided, p.warnOfStoppedBackups, p.warnOfReplacedBlobs, p.warnOfBackupGaps, p.planWayBack, p.reviseOffers, p.checkServedBlobs, // advice
+		p.warnOfUnseenServer, p.warnOfUndecided, p.warnOfStoppedBackups, p.warnOfDisplacedOwners, // advice
+		p.warnOfReplacedBlobs, p.warnOfBackupGaps, p.planWayBack, p.reviseOffers, p.checkServedBlobs,
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.

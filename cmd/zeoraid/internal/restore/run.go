@@ -96,10 +96,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 
 // owns reports whether m is the mirror that has last written to a.
 func (p *Plan) owns(ctx context.Context, m *Mirror, a *archive.Archive) bool {
-	id := m.record.Mirror
-	if id == "" && p.Running && p.Config.Cluster == nil {
-		id = decision.Dir(p.serverDir).MirrorID(m.Name)
-	}
+	id := p.mirrorID(m)
 	owner, err := examine.Ask(ctx, a.Ownership)
 	return err == nil && owner.ID == id
 }
@@ -108,12 +105,7 @@ func (p *Plan) owns(ctx context.Context, m *Mirror, a *archive.Archive) bool {
 func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 	asked := make(map[*archive.Archive]*Mirror)
 	for _, m := range p.restored() {
-		for _, s := range m.Sources {
-			isReadableBackup := s.Kind == Backup && s.archive != nil
-			staysForeign := s.Foreign && s != m.Chosen
-			if !isReadableBackup || staysForeign {
-				continue
-			}
+		for _, s := range m.adoptedBackups() {
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
 			if !p.owns(ctx, m, s.archive) {
 				asked[s.archive] = m
