@@ -63,7 +63,7 @@ func TestTheManualConvertsAServerAndReturnsToZEO(t *testing.T) {
 	s.operate(one, "ZEORAID_CONFIG=/etc/zeoraid/zeoraid.conf "+quoted(t, "README.md", "zeoraid verify"))
 	s.switchOver(one)
 	for _, m := range append(s.others(one), one) {
-		s.follow(m, manual.Find(t, "moving.md", "Return to a single ZEO server > systemctl disable"))
+		s.follow(m, manual.Find(t, "moving.md", "systemctl disable --now zeoraid"))
 	}
 	old := &runzeo{conf: one.path("zeo.conf"), address: one.ip + embeddedZEO}
 	const oldConfiguration = "<zeo>\naddress %s\n</zeo>\n<filestorage 1>\npath %s/Data.fs\nblob-dir %[2]s/blobs\n</filestorage>\n"
