@@ -1,8 +1,8 @@
 package archive
 
 // Commits wait for the first verdict (outdated.go), for which a connection needs about ten requests in a row. A source
-// that merely continues its archive is recognized in two, whatever the number of runs and bases. That only ends the
-// wait: the verdict still follows, and can block.
+// that merely continues its archive is recognized in two, unless the listing of the log has more pages. That only ends
+// the wait: the verdict still follows, and can block.
 
 import (
 	"context"
@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // precheck ends the wait for a verdict if source continues the archive. It ignores errors, which the connection reports.
@@ -48,21 +47,18 @@ func (a *Archive) loadEnds(ctx context.Context) (*catalog, error) {
 	return c, nil
 }
 
-// isContinuedBy reports whether source has written the newest run, in which it lacked nothing, and has the latest
-// archived tid. That is in another run if an earlier leader or a clone has archived beside the newest one.
+// isContinuedBy reports whether source has written the newest run, in which it lacked nothing, and has that run's last
+// tid. No other run may end later: only the verdict can judge a clone, or a timeline that has been given up.
 func (c *catalog) isContinuedBy(ctx context.Context, source Source) bool {
 	if len(c.runs) == 0 {
 		return true
 	}
 	newest := slices.MaxFunc(c.runs, compareRuns)
 	isOwn := !newest.unknown && !newest.Adopt && newest.Source == source.ID
-	if !isOwn || len(newest.Undecided) > 0 {
+	isOutrun := slices.ContainsFunc(c.runs, func(r *run) bool { return r.last > newest.last })
+	if !isOwn || isOutrun || len(newest.Undecided) > 0 {
 		return false
 	}
-	var latest storage.TID
-	for _, r := range c.runs {
-		latest = max(latest, r.last)
-	}
-	found, _, err := compare.FirstFrom(ctx, source.Storage, latest, latest)
-	return err == nil && found == latest
+	found, _, err := compare.FirstFrom(ctx, source.Storage, newest.last, newest.last)
+	return err == nil && found == newest.last
 }

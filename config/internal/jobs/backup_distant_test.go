@@ -78,6 +78,19 @@ func TestDistantArchiveBlocksEvenTheFirstCommit(t *testing.T) {
 			image.stop()
 			return image
 		}, wentBack},
+		"has the latest commit, which an adoption has given up": {func(m *machine) *machine {
+			image := m.reverted()
+			for range 2 { // only the second commit is in a segment
+				image.link.hangsUntil = time.Now().Add(5 * time.Second)
+				image.start()
+				image.wantCommitAfter(answerTimeout)
+				image.stop()
+			}
+			m.adopt()
+			m.start()
+			m.stop()
+			return image
+		}, wentBack},
 		"replaced by an idle server": {func(m *machine) *machine {
 			successor := m.copy()
 			successor.adopt()
