@@ -36,7 +36,7 @@ func (st *startup) followersAhead(ctx context.Context, keep candidate) (ahead []
 }
 
 // inspectFollowers reads the tails of the local followers that the record knows, concurrently. It leaves those
-// that fail or are slow to their supervisors.
+// that fail or are slow to their supervisors. It does not open a disabled one, whose files an operator may be using.
 func (st *startup) inspectFollowers(ctx context.Context) []candidate {
 	ctx, cancel := context.WithTimeout(ctx, st.m.tunables().Timeouts.Open) // one may be rebuilding its index
 	defer cancel()
@@ -45,7 +45,7 @@ func (st *startup) inspectFollowers(ctx context.Context) []candidate {
 	for i, b := range st.m.backends {
 		e := b.entry()
 		isFollower := e.Role.Actual == RoleAsync && b.snapshot().role.Actual == RoleAsync
-		if !b.cfg.Local || !isFollower || e.New || b.identityChanged() {
+		if !b.cfg.Local || !isFollower || e.New || e.Disabled || b.identityChanged() {
 			continue
 		}
 		group.Go(func() {

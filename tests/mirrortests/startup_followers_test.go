@@ -40,6 +40,25 @@ func TestOldRecordDoesNotRollBackADemotedBackend(t *testing.T) {
 	})
 }
 
+// An operator has disabled the follower, and has committed to its files in a trial.
+func TestStartDoesNotOpenADisabledFollower(t *testing.T) {
+	withDemoted(t, func(t *testing.T, w *world) {
+		m := w.Start()
+		wantSame(t, "disable", m.Disable(t.Context(), "b2", "trial"), nil)
+		m.Close()
+		time.Sleep(time.Minute)
+		w.CommitStandalone(1, 2)
+		w.OnOpen(func(name string, _ *storagetest.FaultyStorage) {
+			if name == "b2" {
+				t.Error("the disabled backend was opened")
+			}
+		})
+		m = w.Start()
+		w.MustCommit(m, 1, "after the trial")
+		w.WaitState(m, "b2", raidstorage.StateDisabled)
+	})
+}
+
 func TestOverruledFollowerRefusesNoStart(t *testing.T) {
 	withDemoted(t, func(t *testing.T, w *world) {
 		w.CommitStandalone(1, 2)
