@@ -89,6 +89,9 @@ func (m *Mirror) differsAfter(tid TID) bool {
 // markIfDisputed marks the target, which ends at last, as unconfirmed if it will receive data in which the backends differ.
 // The target would otherwise give the version of its source a majority in a verification.
 func (r *recovery) markIfDisputed(ctx context.Context, last TID) error {
+	if r.as.promotes { // verifications omit followers, so it may have received the data before the difference was found
+		last = 0
+	}
 	if r.isSuccessor() || r.b.entry().UnconfirmedCopy || !r.m.differsAfter(last) {
 		return nil
 	}

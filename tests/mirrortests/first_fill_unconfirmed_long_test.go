@@ -188,6 +188,32 @@ func TestReplacementWithDisputedDataGivesItsSourceNoMajority(t *testing.T) {
 	})
 }
 
+func TestFollowerThatWasFilledBeforeTheDifferenceWasFoundGivesItsSourceNoMajority(t *testing.T) {
+	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+		f.cfg.Backends[2].Role = raidstorage.RoleAsync
+		f.startWithWrongFirstBackend(raidstorage.VerifyOptions{Blobs: true, Repair: true})
+		wantSame(t, "b3 has the wrong page", f.holds(2, miscopied), true)
+		wantSame(t, "promote", f.m.Promote(t.Context(), "b3"), nil)
+		f.wantNoMajority(2)
+	})
+}
+
+// No difference is listed at the promotion, because the backend with the right page is disabled.
+func TestFollowerThatWasFilledWithDisputedDataGivesItsSourceNoMajority(t *testing.T) {
+	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
+		third := f.cfg.Backends[2]
+		third.Role, f.cfg.Backends = raidstorage.RoleAsync, f.cfg.Backends[:2]
+		f.startWithWrongFirstBackend(raidstorage.VerifyOptions{Blobs: true, Repair: true})
+		f.stop()
+		f.cfg.Backends = append(f.cfg.Backends, third)
+		f.start()
+		f.disable("b2")
+		wantSame(t, "promote", f.m.Promote(t.Context(), "b3"), nil)
+		wantSame(t, "recover", f.m.Recover(t.Context(), "b2"), nil)
+		f.wantNoMajority(2)
+	})
+}
+
 // A second read shows only that the copy equals its source.
 func TestSecondReadConfirmsNoCopyOfDisputedData(t *testing.T) {
 	onFirstFill(t, 3, func(t *testing.T, f *firstFill) {
