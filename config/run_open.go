@@ -136,9 +136,8 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	o.Mirrors[name], o.Monitors[name] = mirror, m
 	o.closers = append(o.closers, resource{m, name})
 	if o.term == nil { // a cluster's membership store is etcd
-		book, _ := mirror.Notebook() // a state directory is one
 		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name},
-			resource{k.migrating(name).StartCopier(book, logger.With("storage", name)), name})
+			resource{k.migrating(name).StartCopier(mirror, logger.With("storage", name)), name})
 	}
 	o.startBackups(name, host)
 	return o.startScheduler(name, k, logger)
@@ -216,16 +215,16 @@ func (m *Mirror) standaloneOpener(name string, cfg raidstorage.Config, start ope
 		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
-		started, err := m.migrating(name).InheritStandalone(ctx, cfg.Logger)
+		first, err := m.migrating(name).InheritStandalone(ctx, cfg.Logger)
 		if err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
 		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
-		opened, err := startMirror(ctx, cfg, start)
+		opened, err := m.startStandalone(ctx, cfg, start, first.MirroredFile())
 		if err != nil {
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil
 		}
-		started()
+		first.Finish(cfg.Logger)
 		return opened, nil
 	}
 }
@@ -445,7 +444,10 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 		if err != nil {
 			return cfg, err
 		}
-		_, isFile := v.Kind.(*FileStorage)
+		f, isFile := v.Kind.(*FileStorage)
+		if isFile && !f.ReadOnly {
+			open = m.marking(open, f.Path, backendLogger(logger, v))
+		}
 		cfg.Backends = append(cfg.Backends, storage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: location(v),
 			Role: v.Role, Bandwidth: v.Bandwidth, Local: isFile})
 	}

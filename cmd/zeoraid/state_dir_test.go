@@ -65,10 +65,18 @@ func TestRunbooksReplaceTheDiskOfTheStateDirectory(t *testing.T) {
 	must(t, os.Remove(disk), os.MkdirAll(disk, 0o755))
 	s.finishReplacingDisk2()
 
-	// The server is restarted without the directories.
+	// The server is restarted with the new disk, and so without the directories.
 	s.stop()
-	must(t, os.RemoveAll(disk+"/lib"))
+	s.editAll("free-space-warning off", "free-space-warning off\nopen-timeout 1s")
+	must(t, os.RemoveAll(disk), os.MkdirAll(s.dir("catalog", 2), 0o700))
+	runExpecting(t, exitFindings, "shows that the mirror has run before", "serve", "-config", s.conf, "-admin", "none")
+	s.editAll("\nopen-timeout 1s", "")
+	force := manual.Find(t, "operating.md", "-force 1/first")
+	force.Text = strings.Replace(force.Text, "1/first", "1/first,catalog/first", 1)
+	force.Output = "...\nzeoraid: ready: ..."
+	s.follow(force, exitClean)
 	s.start()
+	s.awaitOptimal()
 	s.awaitDetails("backup-refused")
 	for _, mirror := range runbookMirrors() {
 		runExpecting(t, exitClean, "now belongs", "backup", "adopt", s.root+"/archive-"+mirror, "-yes")
@@ -110,7 +118,7 @@ func TestVerifyReportsDamagedNotesThatTheServerCannotRewrite(t *testing.T) {
 	s, _ := startServer(t, "serve", "-config", dir+"/zeo.conf", "-admin", "127.0.0.1:0")
 	commitTo(t, s.zeo, "1", 1)
 	notes := filepath.Join(dir, "a.fs.notes")
-	writeText(t, notes, "damaged") // no database refers to this one, so the server keeps no such file
+	writeText(t, notes, "damaged") // no database refers to this one, so the server does not watch this file
 	for _, flag := range []string{"-keep-all", "-repair"} {
 		runExpecting(t, exitFindings, "hint: check the disk, and delete "+notes, "verify", flag, "-admin", s.admin)
 		awaitStatusText(t, s, exitRecovering, notes)

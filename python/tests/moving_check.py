@@ -122,7 +122,7 @@ def use_the_recipe_at_once(site: Site) -> None:
     site.await_optimal()
 
     site.configure("recipe = plone.recipe.zeoserver")
-    site.run(switch + "rm -r /mnt/disk2/plone etc")
+    site.run(switch + "rm -r /mnt/disk2/plone etc var/filestorage/*.notes")
     site.visit(b"back with the old server")
 
 

@@ -65,6 +65,7 @@ func TestNotesOfALeader(t *testing.T) {
 		must(t, statefile.Read(path, &notes))
 		notes = regexp.MustCompile(`"oid": ?\d+`).ReplaceAll(notes, fmt.Appendf(nil, `"oid": %d`, reserved))
 		writeState(t, dir+"/a/Data.fs.notes", notes)
+		must(t, os.CopyFS(dir+"/b", os.DirFS(dir+"/a"))) // an empty one would need Force, which skips oids by itself
 
 		m := openPair(t, dir)
 		if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] < reserved {

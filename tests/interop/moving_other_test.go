@@ -100,6 +100,7 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	s := newSite(ctx, t)
 	s.follow(ctx, t, manual.Find(t, "moving.md", "bin/zeoserver start"))
 	s.followReadme(ctx, t)
+	s.types(ctx, t, "rm var/filestorage/*.notes") // the mistakes are those of a first migration
 	written := s.count(ctx, t)
 	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid init -from"))
 	path := filepath.Join(s.root, "etc/zeoraid.conf")
@@ -153,7 +154,7 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 cp var/filestorage/catalog.fs $copy/Data.fs
 cp -a var/blobstorage-catalog $copy/blobs
 sed -i s/blob/junk/ "$(find $copy/blobs/0x00 -name '*.blob' | sort | tail -1)"
-zeoraid serve -config etc/zeoraid.conf`)
+zeoraid serve -config etc/zeoraid.conf -force 1/first`)
 	s.types(ctx, t, "zeoraid recover -wait second -mirror 1")
 	verify := manual.Find(t, "moving.md", "zeoraid verify")
 	verify.Text = strings.Replace(verify.Text, "verify", "verify -blobs", 1)

@@ -30,6 +30,7 @@ type besideFile struct {
 	isFull    bool      // its backend has that role
 	isReached bool      // its directory could be searched
 	isEmpty   bool      // the data file is known to be missing or empty
+	hasNotes  bool      // the file for the copy exists, whatever it holds
 	copied    dataState // its Time is zero unless a copy was read
 	plain     dataState // the referrers from a time without a mirror
 	err       error
@@ -62,8 +63,10 @@ func (f File) readBeside() (b besideFile) {
 		return besideFile{err: f.Explain(err)}
 	}
 	b.isReached, b.isEmpty = true, err != nil || info.Size() <= limits.EmptyFileBytes
+	_, err = os.Lstat(f.Path + copySuffix)
+	b.hasNotes = err == nil
 	if b.err = readNoteBeside(f.Path+copySuffix, &b.copied); b.err != nil {
-		return besideFile{isReached: true, isEmpty: b.isEmpty, err: b.err}
+		return besideFile{isReached: true, isEmpty: b.isEmpty, hasNotes: b.hasNotes, err: b.err}
 	}
 	plain := f.Path + "." + statekinds.Referrers
 	info, err = os.Stat(plain)

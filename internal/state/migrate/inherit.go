@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
@@ -83,20 +84,44 @@ func (m Mirror) formerStore(ctx context.Context, term Term, removed []string) (f
 	return former, nil
 }
 
-// InheritStandalone prepares the start of a standalone server, if that is its first. The caller calls started once the mirror
-// is open.
-func (m Mirror) InheritStandalone(ctx context.Context, logger *slog.Logger) (started func(), _ error) {
+// FirstStart is what a standalone server without a membership record has found beside its data files. The zero value
+// describes any later start.
+type FirstStart struct{ beside besideData }
+
+// InheritStandalone prepares the start of a standalone server, if that is its first.
+func (m Mirror) InheritStandalone(ctx context.Context, logger *slog.Logger) (first FirstStart, _ error) {
 	if statedir.HasRecord(m.StateDir) {
-		return func() {}, nil
+		return first, nil
 	}
-	beside := m.readBesideData()
-	state, err := beside.state(m.IsForced, logger)
+	first.beside = m.readBesideData()
+	state, err := first.beside.state(m.IsForced, logger)
 	if err != nil || state.Notes == nil && state.Marks == (raidstorage.Marks{}) {
-		return beside.removeCopies, err
+		return first, err
 	}
 	store, err := raidstorage.OpenFileRegister(m.StateDir)
 	if err != nil {
-		return nil, err
+		return first, err
 	}
-	return beside.removeCopies, errors.Join(state.addTo(ctx, store), store.Close())
+	return first, errors.Join(state.addTo(ctx, store), store.Close())
+}
+
+// MirroredFile returns the path of a data file that holds data and has belonged to a mirror, or "".
+func (f FirstStart) MirroredFile() string {
+	for _, b := range f.beside {
+		if b.hasNotes && !b.isEmpty {
+			return b.path
+		}
+	}
+	return ""
+}
+
+// Finish completes the start, once the mirror is open.
+func (f FirstStart) Finish(logger *slog.Logger) {
+	f.beside.removeCopies()
+	for _, b := range f.beside {
+		_ = diskguard.New(b.path).Release(func() error { // it fails only for a slow disk, on which the write continues
+			MarkMirrored(b.path, logger)
+			return nil
+		})
+	}
 }

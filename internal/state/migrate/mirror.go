@@ -7,6 +7,7 @@
 //	beside.go     reading the state that lies beside the data files
 //	copy.go       how a leader keeps it there
 //	referrers.go  how a standalone server and a standby keep the referrers there
+//	mark.go       how a standalone server shows there that a file has belonged to a mirror
 //	transfer.go   merging state into a store
 //
 // The tests of whole conversions are those of package config, in adopt_test.go and state_*_test.go.

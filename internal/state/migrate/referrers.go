@@ -31,6 +31,7 @@ const referrersInterval = 2 * time.Second
 // referrerCopier updates the copies. It is not safe for concurrent use.
 type referrerCopier struct {
 	isStandalone bool
+	isDisabled   func(backend string) bool // optional
 	logger       *slog.Logger
 	disks        map[string]*diskguard.Guard // by the path of a data file
 }
@@ -50,6 +51,9 @@ func (c *referrerCopier) update(ctx context.Context, m Mirror, read func(context
 		c.disks = make(map[string]*diskguard.Guard)
 	}
 	for _, f := range m.Files {
+		if c.isDisabled != nil && c.isDisabled(f.Backend) {
+			continue
+		}
 		path := f.Path
 		if c.disks[path] == nil {
 			c.disks[path] = diskguard.NewSerial(path)
@@ -86,10 +90,12 @@ type standaloneCopier struct {
 	update func(context.Context)
 }
 
-// StartCopier keeps the copies of a standalone server up to date until the result is closed. It reads through book, because
-// the file in the state directory may be that of an old disk.
-func (m Mirror) StartCopier(book raidstorage.Notebook, logger *slog.Logger) io.Closer {
-	copier := referrerCopier{isStandalone: true, logger: logger}
+// StartCopier keeps the copies of a standalone server up to date until the result is closed. It reads through
+// the mirror, because the file in the state directory may be that of an old disk. It leaves disabled backends alone.
+func (m Mirror) StartCopier(mirror *raidstorage.Mirror, logger *slog.Logger) io.Closer {
+	book, _ := mirror.Notebook() // a state directory is one
+	isDisabled := func(backend string) bool { return slices.Contains(mirror.Status().Membership.Disabled, backend) }
+	copier := referrerCopier{isStandalone: true, isDisabled: isDisabled, logger: logger}
 	read := func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, statekinds.Referrers) }
 	s := &standaloneCopier{update: func(ctx context.Context) { copier.update(ctx, m, read) }}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
