@@ -221,6 +221,9 @@ func (c checker) mirror(v Storage, m *Mirror, required bool) {
 			c.storage(backend, required)
 		}
 	}
+	if cluster == nil && !c.running && !hasRecord(m.StateDir) {
+		c.emptyBackends(v.Name, m)
+	}
 }
 
 // backups reports no errors, because the server starts without its backups.

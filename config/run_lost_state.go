@@ -46,8 +46,7 @@ func (m *Mirror) startStandalone(
 	}
 	var hasStarted atomic.Bool
 	defer hasStarted.Store(true)
-	cause := fmt.Errorf("it is missing or empty, and the state directory has no membership record, but %s shows that the mirror has "+
-		"run before; unless the backend is new, mount its disk, which may have later commits", plaintext.Line(mirrored+statekinds.NotesSuffix))
+	cause := mayBeUnmounted(mirrored)
 	cfg.Backends = slices.Clone(cfg.Backends)
 	for i, v := range m.Members {
 		if v.Role != storage.RoleFull || !isDurable(v) {
@@ -62,6 +61,29 @@ func (m *Mirror) startStandalone(
 		}
 	}
 	return startMirror(ctx, cfg, start)
+}
+
+// mayBeUnmounted returns the error of an empty backend, given the data file that has belonged to a mirror.
+func mayBeUnmounted(mirrored string) error {
+	return fmt.Errorf("it is missing or empty, and the state directory has no membership record, but %s shows that the mirror has "+
+		"run before; unless the backend is new, mount its disk, which may have later commits", plaintext.Line(mirrored+statekinds.NotesSuffix))
+}
+
+// emptyBackends announces the refusal of a first start, while an old server may still be running. It only warns,
+// because the file is right for a forced start.
+func (c checker) emptyBackends(name string, m *Mirror) {
+	for _, v := range m.Members {
+		f, isFile := v.Kind.(*FileStorage)
+		if !isFile || f.Path == "" || v.Role != storage.RoleFull {
+			continue
+		}
+		if isEmpty, _ := inspect(c, f.Path, func() (bool, error) { return f.opensEmpty(), nil }); !isEmpty { // a hang has been reported
+			continue
+		}
+		if mirrored := m.migrating(name).MirroredFile(); mirrored != "" {
+			c.key(c.warn, v.Pos, "path", fmt.Errorf("%s: %w; otherwise the first start needs -force", plaintext.Line(f.Path), mayBeUnmounted(mirrored)))
+		}
+	}
 }
 
 // openUnlessEmpty opens the backend v, or fails with cause if that holds no transaction.

@@ -90,6 +90,24 @@ func TestServerWithoutItsStateWaitsForAnUnmountedDisk(t *testing.T) {
 	checkData(t, open(t, d.both()).Storages["main"], oid, "latest")
 }
 
+func TestCheckAnnouncesTheRefusalOfAnEmptyBackend(t *testing.T) {
+	d := newTwoDisks(t)
+	serveStandalone(t, d.with(d.backend("first", "")))
+	const announced = "the first start needs -force"
+	mirror := fmt.Sprintf("<raidstorage main>\nstate-dir %s/state\n%s%s</raidstorage>\n", d.dir, d.backend("first", ""), d.backend("second", ""))
+	if got := warningsOf(t, d.dir, mirror); strings.Contains(got, announced) {
+		t.Errorf("with the record: %s", got)
+	}
+	d.loseState()
+	if got := warningsOf(t, d.dir, mirror); !strings.Contains(got, announced) {
+		t.Errorf("without the record: %s", got)
+	}
+	d.must(os.Remove(d.dir + "/first/first.fs.notes"))
+	if got := warningsOf(t, d.dir, mirror); strings.Contains(got, announced) {
+		t.Errorf("at a first migration: %s", got)
+	}
+}
+
 func TestFileOfARefusedFirstStartHasBelongedToNoMirror(t *testing.T) {
 	d := newTwoDisks(t)
 	o := open(t, load(t, "<zeo>\naddress 1\n</zeo>\n"+d.backend("first", ""), nil))

@@ -115,6 +115,9 @@ func (f FirstStart) MirroredFile() string {
 	return ""
 }
 
+// MirroredFile returns what [FirstStart.MirroredFile] would. It changes nothing.
+func (m Mirror) MirroredFile() string { return FirstStart{m.readBesideData()}.MirroredFile() }
+
 // Finish completes the start, once the mirror is open.
 func (f FirstStart) Finish(logger *slog.Logger) {
 	f.beside.removeCopies()
