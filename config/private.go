@@ -2,11 +2,13 @@ package config
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -29,5 +31,12 @@ func (privateAPI) HasRenamed(c *Config, mirror string) bool {
 }
 
 func startMirror(ctx context.Context, cfg raidstorage.Config, start opening.Start) (*raidstorage.Mirror, error) {
-	return opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)
+	m, err := opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)
+	if err != nil {
+		return nil, err
+	}
+	if err := siblings.AddRestored(ctx, cfg.Name, m, start.Origins[cfg.Name].Siblings); err != nil {
+		return nil, errors.Join(err, m.Close())
+	}
+	return m, nil
 }

@@ -21,6 +21,8 @@ type Origin struct {
 	// Archived means that the data has come from a backup of this mirror. Blobs is the generations.Generation.Blobs of that run.
 	Archived bool   `json:"archived,omitempty"`
 	Blobs    string `json:"blobs,omitempty"`
+	// Siblings holds the other mirrors of the site that an archive has named, each with a tid of its log.
+	Siblings map[string]uint64 `json:"siblings,omitempty"`
 }
 
 // Link is embedded in a public type to offer the methods of API, an empty struct, to this module alone.

@@ -193,6 +193,7 @@ func (r *restorer) restore(ctx context.Context) error {
 		return err
 	}
 	r.origin = result.Origin
+	r.origin.Siblings = examine.Siblings(ctx, r.archive, archive.Target{At: r.end}, job.Warn)
 	r.logger.Warn("restored from the backup; later commits of the lost server are gone", "backend", r.target.Name, "tid", result.Last,
 		"last_commit", result.Last.Time(), "missing_blobs", result.MissingBlobs)
 	return nil

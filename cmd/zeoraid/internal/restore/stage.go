@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
@@ -122,6 +123,9 @@ func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, ste
 		isOwnBackup := isRelatedArchive && (s.isBackup() || p.owns(ctx, m, s.archive))
 		if !isOwnBackup {
 			m.Choice.Origin = opening.Origin{}
+		}
+		if err == nil && s.archive != nil {
+			m.Choice.Origin.Siblings = examine.Siblings(ctx, s.archive, archive.Target{At: c.End, Run: s.place.Run}, job.Warn)
 		}
 		return err
 	}
