@@ -27,7 +27,7 @@ func save(ctx context.Context, site raidstorage.Storage, oid raidstorage.OID, st
 }
 
 // In the database of a ZODB site, a program keeps its data in a blob that the site refers to. The
-// site's pack removes an object that the program has only created.
+// site's pack removes a pickle that the program has only created, and Python's server any other record too.
 func Example_siteDatabase() {
 	ctx := context.Background()
 	site := memstorage.New("site")
@@ -48,7 +48,7 @@ func Example_siteDatabase() {
 	}
 	var created raidstorage.OID
 	tid, err := raidstorage.Transact(ctx, site, raidstorage.Meta{}, func(tx *raidstorage.Tx) (err error) {
-		created, err = tx.Create([]byte("nothing refers to this"))
+		created, err = tx.Create([]byte(storagetest.Pickled("nothing refers to this")))
 		return err
 	})
 	if err != nil {

@@ -82,27 +82,25 @@ func startGarbageFinder(in *packInput, later *laterRefs) (f garbageFinder, _ err
 		return f, err
 	}
 	if later != nil && f.marks != nil {
-		if err := f.markReachable(); err != nil {
+		if err := f.followReferences(); err != nil {
 			return f, err
 		}
 		later.atPackTime = f.marks.CloneFollowed()
 	}
-	return f, f.markFrom(scan.packPos)
-}
-
-// markFrom marks the objects that are reachable from the known transactions from pos on.
-func (f garbageFinder) markFrom(pos int64) error {
-	if err := f.readLater(pos); err != nil {
-		return err
+	if err := f.readLater(scan.packPos); err != nil {
+		return f, err
 	}
-	return f.markReachable()
+	return f, f.markReachable()
 }
 
 // readUpTo extends the known part of the log to end, and marks what the new transactions reach.
 func (f garbageFinder) readUpTo(end int64) error {
 	from := f.in.end
 	f.in.grow(end)
-	return f.markFrom(from)
+	if err := f.readLater(from); err != nil {
+		return err
+	}
+	return f.followReferences()
 }
 
 // catchUp reads concurrent commits until few are left.
@@ -144,7 +142,7 @@ func (e *decideError) Error() string { return e.err.Error() }
 var _ storage.KeptFinder = (*Storage)(nil)
 
 // FindKept is like [Storage.FindGarbage], but also returns the objects that are kept only
-// because later records need them, and that Python would drop. It implements
+// because later records need them or because they are not pickles, and that Python would drop. It implements
 // [storage.KeptFinder]. It needs 6 more bits of memory per object than
 // FindGarbage.
 func (s *Storage) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
@@ -206,5 +204,5 @@ func (f garbageFinder) markLikePython() (stay map[storage.OID][]int64, err error
 			return nil, err
 		}
 	}
-	return stay, f.markReachable()
+	return stay, f.followReferences()
 }

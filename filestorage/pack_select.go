@@ -85,8 +85,16 @@ func (sel *packSelection) startSearch() {
 	sel.search = &packSearch{in: sel.in, scan: sel.packScan, marks: sel.marks}
 }
 
-// markReachable marks all objects that the marked ones lead to, if this pack determines the garbage.
+// markReachable marks all objects that stay, if this pack determines the garbage.
 func (sel *packSelection) markReachable() error {
+	if err := sel.followReferences(); err != nil || sel.search == nil {
+		return err
+	}
+	return sel.search.keepNonPickles()
+}
+
+// followReferences marks all objects that the marked ones lead to, if this pack determines the garbage.
+func (sel *packSelection) followReferences() error {
 	if sel.search == nil {
 		return nil
 	}

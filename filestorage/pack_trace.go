@@ -43,6 +43,9 @@ type packSearch struct {
 	allowed     int64               // random reads between two passes; 0 until it is computed
 	randomReads int64               // since the last pass
 	noPass      bool                // commits may be blocked, and must not wait for a pass
+
+	hasPassed  bool
+	nonPickles []storage.OID // of the last pass; see pack_nonpickles.go
 }
 
 // tracer follows references on behalf of one goroutine.
@@ -51,11 +54,12 @@ type tracer struct {
 	in    *packInput
 	marks *oidindex.Marks
 
-	scan      pickleref.Scanner
-	refs      []storage.OID
-	collected []collected
-	buf       []byte // holds a range of the file
-	long      []byte // holds a record that does not fit in buf
+	scan       pickleref.Scanner
+	refs       []storage.OID
+	collected  []collected
+	nonPickles []storage.OID
+	buf        []byte // holds a range of the file
+	long       []byte // holds a record that does not fit in buf
 }
 
 // collected is a record with the number of its references, which are consecutive in tracer.refs.
@@ -107,6 +111,7 @@ func (ps *packSearch) replaceMarks(marks *oidindex.Marks) {
 // It follows those of marked objects, and adds the others to ps.refs.
 func (ps *packSearch) collectReferences(marker *oidindex.Marker) error {
 	limit := cmp.Or(ps.in.req.referenceLimit, referenceBytes+referenceBytesPerObject*int64(ps.scan.cur.Len()))
+	ps.hasPassed, ps.nonPickles = true, nil
 	var batch []oidindex.Entry
 	flush := func() error {
 		tracers, err := ps.runTracers(batch, (*tracer).collect)
@@ -114,6 +119,7 @@ func (ps *packSearch) collectReferences(marker *oidindex.Marker) error {
 			return err
 		}
 		for _, v := range tracers {
+			ps.nonPickles = append(ps.nonPickles, v.nonPickles...)
 			refs := v.refs
 			for _, c := range v.collected {
 				switch {
@@ -207,7 +213,7 @@ const (
 
 // run reads the records in batch, which is sorted by position.
 func (v *tracer) run(batch []oidindex.Entry, visit visitRecord) error {
-	v.refs, v.collected = v.refs[:0], v.collected[:0]
+	v.refs, v.collected, v.nonPickles = v.refs[:0], v.collected[:0], v.nonPickles[:0]
 	if v.buf == nil {
 		v.buf = make([]byte, packBuffer)
 	}
@@ -268,7 +274,7 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 	n := len(v.refs)
 	if v.references(e, b) != nil {
 		v.refs = v.refs[:n]
-		return nil
+		return v.noteNonPickle(e, b)
 	}
 	refs := v.refs[n:]
 	if len(refs) > 0 {
@@ -283,9 +289,8 @@ func (v *tracer) collect(e oidindex.Entry, b []byte) error {
 // codecLink is embedded in Storage under this name to keep the field unexported.
 type codecLink = pickleref.CodecLink
 
-// references appends the references of the record at e to v.refs. b holds the start of the record.
-func (v *tracer) references(e oidindex.Entry, b []byte) error {
-	var rec datafs.RecordHeader
+// decode returns the record at e with its data before any codec, which is nil for a deletion. b holds the start of the record.
+func (v *tracer) decode(e oidindex.Entry, b []byte) (rec datafs.RecordHeader, data []byte, err error) {
 	bad := rec.Parse(b, e.Pos, v.in.end)
 	if bad == nil && rec.OID != e.OID {
 		bad = &datafs.Defect{
@@ -296,17 +301,25 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		}
 	}
 	if bad != nil {
-		return v.in.s.corrupt(bad)
+		return rec, nil, v.in.s.corrupt(bad)
 	}
-	data, err := v.data(&rec, b)
+	if data, err = v.data(&rec, b); data == nil || err != nil {
+		return rec, nil, err
+	}
+	if data, err = pickleref.Decode(&v.in.s.codecLink, data); err != nil {
+		cause := storage.CorruptError{Storage: v.in.s.path, Offset: e.Pos, OID: rec.OID, TID: rec.TID, Reason: err.Error()}
+		return rec, nil, &pickleref.OpaqueError{Cause: cause, Codec: err}
+	}
+	return rec, data, nil
+}
+
+// references appends the references of the record at e to v.refs. b holds the start of the record.
+func (v *tracer) references(e oidindex.Entry, b []byte) error {
+	rec, data, err := v.decode(e, b)
 	if data == nil || err != nil {
 		return err
 	}
 	cause := storage.CorruptError{Storage: v.in.s.path, Offset: e.Pos, OID: rec.OID, TID: rec.TID}
-	if data, err = pickleref.Decode(&v.in.s.codecLink, data); err != nil {
-		cause.Reason = err.Error()
-		return &pickleref.OpaqueError{Cause: cause, Codec: err}
-	}
 	if finder := v.in.s.packs.references; finder != nil {
 		refs, err := finder.Find(data)
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/nonpickle"
 	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,7 +24,8 @@ import (
 // only its later revisions, as in Python's FileStorage, unless one of them
 // repeats an earlier revision. The last transaction is kept even if it loses
 // all its records, so that LastTID never decreases. A storage that has already
-// been packed to a later time has no garbage.
+// been packed to a later time has no garbage. Unless References is set, a record
+// that is not a pickle is never garbage.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	h := s.handle()
 	db := h.db
@@ -123,7 +125,8 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 			return &storage.CorruptError{Storage: p.s.Name(), Offset: -1, TID: txn.TID, Reason: checksum.Mismatch}
 		}
 	}
-	if p.then == nil {
+	isFirst := p.then == nil
+	if isFirst {
 		if err := p.reach(ctx, []storage.OID{0}); err != nil { // the root object
 			return err
 		}
@@ -148,7 +151,28 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 			}
 		}
 	}
-	return p.reach(ctx, todo)
+	if err := p.reach(ctx, todo); err != nil {
+		return err
+	}
+	if isFirst && p.s.References == nil {
+		p.keepNonPickles(ctx)
+	}
+	return nil
+}
+
+// keepNonPickles marks the unreachable objects whose records ZODB cannot have written (rule K23).
+func (p *packer) keepNonPickles(ctx context.Context) {
+	var kept nonpickle.Kept
+	for oid, rec := range p.packed {
+		if p.keep[oid] || rec.data == nil {
+			continue
+		}
+		if data, err := pickleref.Decode(&p.s.codecLink, rec.data); err == nil && nonpickle.Is(data) {
+			p.keep[oid] = true
+			kept.Add(oid)
+		}
+	}
+	nonpickle.Report(ctx, kept)
 }
 
 // reach marks the objects in todo, and all that are reachable from them, to be kept.

@@ -35,6 +35,7 @@ func contextKeys() map[string]string {
 		"deadline.stepsKey":        "the timeout of each step of a call",
 		"gatewayproto.tapKey":      "receives the messages of a connection",
 		"loadhint.missingBlobsKey": "receives the records whose blobs may be missing",
+		"nonpickle.reportKey":      "receives the number of objects that a search for garbage keeps for other programs",
 		"progress.boardKey":        "the tasks that an operator sees",
 		"progress.stepKey":         "the progress of one of them",
 		"s3.callKey":               "the timeout of a request, through the S3 library",
