@@ -322,7 +322,9 @@ type PackProgress struct {
 	// Kept counts the objects that stay only because another storage of the server refers to them, by
 	// the name of that storage.
 	Kept map[string]int64 `json:"kept,omitempty"`
-	// Unreadable names a storage of the server whose references cannot be read. No garbage is removed then.
+	// NonPickles counts the unreachable objects that stay because their records are not pickles.
+	NonPickles int64 `json:"non_pickles,omitempty"`
+	// Unreadable names a storage whose references cannot be read, or a database on another server. No garbage is removed then.
 	Unreadable string `json:"unreadable,omitempty"`
 	// Advice says why more garbage may stay than other storages use, and gives the remedy.
 	Advice string `json:"advice,omitempty"`

@@ -43,7 +43,7 @@ type packCut struct {
 func cutUnstaged(ctx context.Context, g *garbageSearch) (cut *packCut, err error) {
 	m := g.m
 	// Search the other storages in advance, because that takes too long to be done while commits are blocked.
-	if g.req.needsGarbage() && g.hasNatives() && m.cfg.Siblings.Any() {
+	if g.req.needsGarbage() && g.hasNatives() && m.cfg.Siblings.MustSearch() {
 		if err := g.find(ctx); err != nil {
 			return nil, err
 		}

@@ -147,7 +147,7 @@ func (m *Mirror) previewSiblings(ctx context.Context, through TID, garbage []OID
 func (m *Mirror) withoutReferenced(
 	ctx context.Context, finders []*session, opts PackOptions, preview *siblings.Preview,
 ) (PackOptions, error) {
-	if !m.cfg.Siblings.Any() || !opts.GC || opts.Decided {
+	if !m.cfg.Siblings.MustSearch() || !opts.GC || opts.Decided {
 		return opts, nil
 	}
 	garbage, err := compare.Garbage(ctx, m.env(), finders, opts.Through)

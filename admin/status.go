@@ -183,7 +183,9 @@ type Pack struct {
 	Limited  bool      `json:"limited,omitempty"` // Through is earlier than requested, because the backup is behind
 	// Kept counts the objects that stay only because another storage refers to them, by that storage.
 	Kept map[string]int64 `json:"kept,omitempty"`
-	// Unreadable names a storage whose references cannot be read, so that no garbage is removed.
+	// NonPickles counts the unreachable objects that stay because their records are not pickles.
+	NonPickles int64 `json:"non_pickles,omitempty"`
+	// Unreadable names a storage whose references cannot be read, or a database on another server, so that no garbage is removed.
 	Unreadable string `json:"unreadable,omitempty"`
 	// Advice says why more garbage may stay than other storages use, and gives the remedy.
 	Advice string `json:"advice,omitempty"`
@@ -470,7 +472,7 @@ func packOf(p *raidstorage.PackProgress) *Pack {
 	return &Pack{
 		Phase: string(p.Phase), Started: p.Started, Reason: oneLine(p.Reason), Through: TID(p.Through), Cut: TID(p.Cut),
 		Garbage: p.Garbage, Packed: p.Packed, Failed: p.Failed, Compared: p.Compared, Limited: p.Limited, Done: p.Done, Left: p.Left,
-		Kept: p.Kept, Unreadable: p.Unreadable, Advice: p.Advice,
+		Kept: p.Kept, NonPickles: p.NonPickles, Unreadable: p.Unreadable, Advice: p.Advice,
 	}
 }
 

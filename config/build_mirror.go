@@ -42,8 +42,9 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 			continue
 		}
 		v.Members = append(v.Members, b.storage(m, v.StateDir))
-		if _, isFile := v.Members[len(v.Members)-1].Kind.(*FileStorage); isFile {
-			hasPackGC = append(hasPackGC, m.position("pack-gc") != m.pos)
+		if backend := v.Members[len(v.Members)-1]; hasFile(backend) {
+			nested, isNested := backend.Kind.(*Mirror)
+			hasPackGC = append(hasPackGC, isNested && nested.PackGCSet || m.position("pack-gc") != m.pos)
 		}
 	}
 	v.PackGCSet = len(hasPackGC) > 0 && !slices.Contains(hasPackGC, false)

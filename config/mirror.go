@@ -50,7 +50,7 @@ type Mirror struct {
 	// PackSchedule is a [PackSchedule]. Only a served mirror can have scheduled packs.
 	PackSchedule autopack.Schedule
 	// PackGCSet reports that every file backend has the key pack-gc. A pack then collects garbage even if
-	// another storage has records whose references cannot be read.
+	// another storage has records whose references cannot be read, or if the mirror refers to a database on another server.
 	PackGCSet bool
 	// Force names backends to trust even though others may hold later commits. See
 	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.

@@ -14,11 +14,11 @@ import (
 // siblingsLink is embedded under this name to keep the field unexported.
 type siblingsLink = siblings.Link
 
-// spareReferenced turns garbage collection off if s is served outside a mirror, and another storage of its
-// server refers to its garbage. Removing only the rest would take a cut, as a mirror's pack has.
+// spareReferenced turns garbage collection off if s is served outside a mirror, and another database
+// may refer to its garbage. Removing only the rest would take a cut, as a mirror's pack has.
 func (s *Storage) spareReferenced(ctx context.Context, opts storage.PackOptions) (storage.PackOptions, error) {
 	others := siblings.Of(&s.siblingsLink)
-	if !others.Any() || !opts.GC || opts.Decided {
+	if !others.MustSearch() || !opts.GC || opts.Decided {
 		return opts, nil
 	}
 	last, err := s.LastTID(ctx)
@@ -29,7 +29,7 @@ func (s *Storage) spareReferenced(ctx context.Context, opts storage.PackOptions)
 	o, err := others.SearchAtOnce(ctx, s, opts.Through)
 	if opts.GC = o.IsComplete(); !opts.GC {
 		referrer := cmp.Or(o.Unreadable, strings.Join(slices.Sorted(maps.Keys(o.Kept)), ", "))
-		s.log.Warn("pack removes no garbage, because another storage refers to some of it", "backend", s.path, "referrer", referrer,
+		s.log.Warn("pack removes no garbage, because another storage may refer to some of it", "backend", s.path, "referrer", referrer,
 			"hint", cmp.Or(o.Advice, "only a <raidstorage> collects garbage across databases"))
 	}
 	return opts, err

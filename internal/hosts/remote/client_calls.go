@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/nonpickle"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -74,7 +75,16 @@ func (c *client) FindGarbage(ctx context.Context, through storage.TID, decide fu
 	if err != nil {
 		return nil, err
 	}
+	reportNonPickles(ctx, m)
 	return m.list(0), nil
+}
+
+// reportNonPickles passes on the report in the reply to a search for garbage. A host of an earlier release sends none.
+func reportNonPickles(ctx context.Context, reply message) {
+	var kept nonpickle.Kept
+	if reply.decode(&kept) == nil {
+		nonpickle.Report(ctx, kept)
+	}
 }
 
 // FindKept implements storage.KeptFinder.
@@ -86,6 +96,7 @@ func (c *client) FindKept(ctx context.Context, through storage.TID, decide func(
 	if err != nil {
 		return nil, nil, err
 	}
+	reportNonPickles(ctx, m)
 	return m.list(0), m.list(1), nil
 }
 

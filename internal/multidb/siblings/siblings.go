@@ -7,7 +7,8 @@
 // candidates. Those that it does not reach are garbage in every database, at every retained time.
 //
 // A search takes no lock, and delays no commit. votes.go has what it waits for, and trace.go how it reads.
-// Before it, survey.go checks the declared sites against the data, and referrers.go that no storage is absent.
+// Before it, survey.go checks the declared sites against the data, referrers.go that no storage is absent, and
+// elsewhere.go that the site has no database on another server.
 package siblings
 
 import (
@@ -138,6 +139,8 @@ type Options struct {
 	Passive bool
 	// NoGC means that no ZEO server does so either.
 	NoGC bool
+	// HeedsElsewhere means that a pack keeps all garbage if the storage refers to a database on another server.
+	HeedsElsewhere bool
 	// Volatile means that it is empty after each restart.
 	Volatile bool
 	// Path is the data file of a writable storage outside a mirror.
@@ -156,6 +159,9 @@ func (s *Siblings) Sites() *sites.Map { return s.set.Sites() }
 // Any reports whether a pack may have to consider other storages. Once false, it stays so until [Siblings.Inherit]
 // or [Set.Reopening]. s may be nil.
 func (s *Siblings) Any() bool { return s != nil && s.alone.Load() != s.set.current.Load() }
+
+// MustSearch reports whether a pack that has found garbage needs a [Search]. s may be nil.
+func (s *Siblings) MustSearch() bool { return s.Any() || s != nil && s.options.Load().HeedsElsewhere }
 
 // SkipUnreadable sets whether searches assume that the unreadable records of siblings refer to nothing.
 // s may be nil.
@@ -178,12 +184,17 @@ func (s *Siblings) Packed(collects bool, search *Search) {
 	}
 }
 
-// Failure returns the failure of another storage for which the last pack has kept all garbage, or nil. s may be nil.
-func (s *Siblings) Failure() error {
+// LastUnknown returns the storage for which the last pack has kept all garbage, or nil. s may be nil.
+func (s *Siblings) LastUnknown() *Unknown {
 	if s == nil {
 		return nil
 	}
-	if u := s.unknown.Load(); u != nil && u.failed {
+	return s.unknown.Load()
+}
+
+// Failure is like LastUnknown, but returns nil unless that storage has failed.
+func (s *Siblings) Failure() error {
+	if u := s.LastUnknown(); u != nil && u.failed {
 		return u
 	}
 	return nil
@@ -191,7 +202,7 @@ func (s *Siblings) Failure() error {
 
 // MayHaveKept reports whether a pack to the time of the last one may remove more, because siblings have
 // changed. s may be nil.
-func (s *Siblings) MayHaveKept() bool { return s.Any() && !s.complete.Load() }
+func (s *Siblings) MayHaveKept() bool { return s.Any() && !s.complete.Load() || s.LastUnknown() != nil }
 
 // Link is embedded in a storage so that [Of] finds its siblings. It adds no exported method.
 type Link struct{ siblings atomic.Pointer[Siblings] }

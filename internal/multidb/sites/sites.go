@@ -95,8 +95,9 @@ func (m *Map) Related(a, b string) bool {
 
 // Target is what the references of one storage to one name can mean.
 type Target struct {
-	Storages []string // ascending; empty if the database can only be on another server
-	Certain  bool     // Storages is exactly the one that they mean
+	Storages     []string // ascending; empty if the database can only be on another server
+	Certain      bool     // Storages is exactly the one that they mean
+	isUndeclared bool     // the site lacks the name, and the data does not place it on this server
 	// Cause, if not empty, says how the data contradicts the configuration at Line.
 	Line, Cause string
 }
@@ -108,6 +109,9 @@ func (t Target) Mistake() string {
 	}
 	return t.Line + ": " + t.Cause
 }
+
+// IsElsewhere reports whether the database is on another server, or no longer exists.
+func (t Target) IsElsewhere() bool { return len(t.Storages) == 0 || t.isUndeclared }
 
 // Includes reports whether the references may mean a storage.
 func (t Target) Includes(storage string) bool { return slices.Contains(t.Storages, storage) }
@@ -163,7 +167,9 @@ func (m *Map) Weigh(from, name string, e Evidence) Target {
 		d := site.Databases[nearMiss]
 		t.Line, t.Cause = d.Line, fmt.Sprintf("%s, but this line has %s; names are case-sensitive and take no quotes, so write: database %s %s",
 			subject, plaintext.Line(d.Name), word(name), word(d.Storage))
-	case len(holders) > 0: // otherwise the database is on another server, or no longer exists
+	case len(holders) == 0:
+		t.isUndeclared = true
+	default:
 		t.Line, t.Cause = site.Line, fmt.Sprintf("%s, which <site %s> lacks; its objects are in %s",
 			subject, plaintext.Line(site.Name), anyOf(holders))
 	}
