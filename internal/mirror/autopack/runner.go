@@ -273,7 +273,10 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 			run.Freed = max(0, before-after) // concurrent commits may have added data
 		}
 		if unknown := siblings.Of(r.Mirror).LastUnknown(); unknown != nil {
-			run.Reason = strings.TrimPrefix(run.Reason+"; removed no garbage, because "+unknown.Error(), "; ")
+			if run.Reason != "" {
+				run.Reason += "; "
+			}
+			run.Reason += "removed no garbage, because " + unknown.Error()
 		}
 		r.finish(run)
 	case ctx.Err() != nil: // the run stays due for a successor
