@@ -25,7 +25,7 @@ func TestPackCountsTheRecordsThatAreNotPickles(t *testing.T) {
 	d.expect("pack -yes", "kept because they are not pickles: 2")
 }
 
-// Without rule K21: A successor gets only one database back, and its pack removes what was moved to the other.
+// A successor gets only one database back. Its pack must keep what was moved to the other (rule K21).
 func TestARestoredMirrorRemembersTheOtherDatabasesOfItsSite(t *testing.T) {
 	t.Parallel()
 	for _, how := range []string{"restore", "restore-if-missing"} {
