@@ -11,10 +11,11 @@ type Packer interface {
 	//
 	// Garbage collection needs the root object, whose oid is 0, and records that are ZODB
 	// pickles, unless the storage was given a function that finds their references. If the
-	// references of a record cannot be read, Pack removes nothing and returns an error that
-	// wraps a [*CorruptError] for the record. A storage that was already packed to a later
-	// time is left unchanged, because reachability at the earlier time can no longer be
-	// determined. (ZODB: pack.)
+	// storage has no such function, filestorage and memstorage keep an unreachable record that is not
+	// a pickle. If the references of a reachable or later record cannot be read, Pack removes
+	// nothing and returns an error that wraps a [*CorruptError] for the record. A storage that was
+	// already packed to a later time is left unchanged, because reachability at the earlier time can
+	// no longer be determined. (ZODB: pack.)
 	Pack(ctx context.Context, opts PackOptions) error
 }
 
@@ -71,8 +72,8 @@ type KeptFinder interface {
 	GarbageFinder
 	// FindKept is like [GarbageFinder.FindGarbage], and returns the same errors. It also
 	// returns, in ascending order, the objects whose revision at through is kept only
-	// because of later records, and which Python's FileStorage would remove from the same
-	// log.
+	// because of later records or because it is not a pickle, and which Python's FileStorage
+	// would remove from the same log.
 	FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error)
 }
 

@@ -229,8 +229,8 @@ const guessAfter = 64
 
 // Create is like [Tx.Put], but allocates a new oid and returns it.
 //
-// Nothing refers to the new object, so a pack with garbage collection removes it. That is the
-// ordinary pack of a ZODB site, which keeps only what ZODB pickles refer to, starting at object 0.
+// Nothing refers to the new object, so the ordinary pack of a ZODB site removes it if data is a ZODB
+// pickle, or if Python's server packs. While the record is newer than the pack time, other data fails that pack.
 // Either use a database that is packed without [PackOptions.GC], and record the oid in an object with
 // a fixed oid, or store the data in an object that the site already refers to. The examples of package
 // raidstorage show both.

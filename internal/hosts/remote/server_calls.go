@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/inspect/nonpickle"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
@@ -264,9 +265,13 @@ func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err 
 	case opPack:
 		return nil, nil, h.session.Pack(req.ctx, opts)
 	case opFindGarbage:
-		lists[0], err = h.session.FindGarbage(req.ctx, opts.Through, h.decide)
+		ctx, nonPickles := nonpickle.Watch(req.ctx)
+		lists[0], err = h.session.FindGarbage(ctx, opts.Through, h.decide)
+		with = nonPickles()
 	case opFindKept:
-		lists[0], lists[1], err = h.session.FindKept(req.ctx, opts.Through, h.decide)
+		ctx, nonPickles := nonpickle.Watch(req.ctx)
+		lists[0], lists[1], err = h.session.FindKept(ctx, opts.Through, h.decide)
+		with = nonPickles()
 	case opEstimatePack:
 		with, err = h.session.EstimatePack(req.ctx, opts)
 	case opStagePack:

@@ -160,10 +160,13 @@ func (p *packModel) decide(ctx context.Context, last storage.TID, opts Options) 
 	return ctx.Err()
 }
 
-// unreached returns, in ascending order, the objects that the database does not use itself.
+// unreached returns, in ascending order, the objects that the database does not use itself. It omits those without
+// a class, because a pack keeps records that are not pickles (rule K23).
 func (p *packModel) unreached() (oids []storage.OID) {
 	for i, o := range p.objects {
-		if id := objgraph.ID(i); p.graph.Exists(id) && !p.walk.Reached(id) {
+		id := objgraph.ID(i)
+		hasClass := p.graph.ClassName(p.graph.Class(id)) != storage.PackClassUnknown
+		if hasClass && p.graph.Exists(id) && !p.walk.Reached(id) {
 			if _, reused := p.reused[revision{p.graph.OID(id), p.txns[o.txn].tid}]; !reused {
 				oids = append(oids, p.graph.OID(id))
 			}

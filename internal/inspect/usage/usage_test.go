@@ -226,11 +226,11 @@ func TestUnusualRecords(t *testing.T) {
 		2: storagetest.Pickled("only weakly referenced"),
 		3: "capp\nPage\n.}U\x05files]}U\x04logo" + oid(5) + "Qsas.",
 		4: storagetest.Pickled("next bucket"),
-		6: "unparsable garbage",
+		6: "not a pickle, so a pack keeps it",
 	})
 	r := scan(t, s, usage.Options{})
 	want := usage.References{Dangling: 1, Listed: []usage.Dangling{{OID: "0000000000000005", From: "0000000000000003", FromClass: "app.Page"}}}
-	if diff := cmp.Diff(r.References, want); diff != "" || r.Total.Objects != 4 || r.Total.GarbageObjects != 2 || !r.Packs[0].GC {
+	if diff := cmp.Diff(r.References, want); diff != "" || r.Total.Objects != 5 || r.Total.GarbageObjects != 1 || !r.Packs[0].GC || r.Packs[0].Objects != 1 {
 		t.Errorf("total %+v, references (-got +want):\n%s", r.Total, diff)
 	}
 	for oid, want := range map[storage.OID]string{4: "folder", 5: "folder/-2/files.logo"} {
