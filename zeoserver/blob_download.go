@@ -1,10 +1,13 @@
 package zeoserver
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"slices"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
@@ -14,13 +17,16 @@ import (
 
 // ZEO's client keeps what a failed download has written, appends its next attempt to that, and then uses the result for
 // good. It writes nothing of an incomplete message, though. A blob therefore travels as one message if its size allows.
-// A larger one is first read to its end, so that damage fails the call before the client has received anything.
+// Every blob is first read to its end, so that damage fails the call before the client has received anything.
+//
+// Only a small blob is kept in memory. Others are read again at the pace of the client, even within one message, so a
+// client that reads slowly or not at all holds nothing that other downloads need.
 
 const (
 	// maxWholeBlob is the size of the largest blob that is sent as one message.
 	maxWholeBlob = 16 << 20
-	// maxUnchargedBlob is the size up to which a download never waits for memory.
-	maxUnchargedBlob = 1 << 20
+	// maxBufferedBlob is the size of the largest blob that is kept in memory.
+	maxBufferedBlob = 1 << 20
 	// blobChunk is the unit in which blobs are read, and the size of the messages of other blobs. Together with
 	// blobSendWindow, it must fit into the buffer that an outbox keeps between writes.
 	blobChunk = 256 << 10
@@ -67,25 +73,31 @@ func (d download) run() error {
 	if err != nil {
 		return err
 	}
-	defer blob.Close()
-	if d.c.discardsPartialBlobs() || readers.DownloadedSize(blob) > maxWholeBlob {
+	closeBlob := sync.OnceValue(blob.Close)
+	defer closeBlob()
+	if d.c.discardsPartialBlobs() {
 		return d.sendChunks(blob)
 	}
-	if fits, err := d.sendWhole(blob); fits || err != nil {
+	if size := readers.DownloadedSize(blob); size > maxBufferedBlob {
+		return d.sendChecked(blob, size)
+	}
+	data, size, err := d.check(blob)
+	if err != nil {
 		return err
 	}
-	if err := d.checkRest(blob); err != nil {
-		return err
+	if size <= maxBufferedBlob {
+		return d.sendBuffered(data)
 	}
-	if d.c.isStopping() { // the check has used a part of the time that a shutdown allows
+	if size > maxWholeBlob && d.c.isStopping() { // the check has used a part of the time that a shutdown allows
 		return errServerClosed
 	}
+	_ = closeBlob() // it was only read, and may hold a buffer
 	checked, err := d.open()
 	if err != nil {
 		return err
 	}
 	defer checked.Close()
-	return d.sendChunks(checked)
+	return d.sendChecked(checked, size)
 }
 
 func (d download) open() (io.ReadCloser, error) {
@@ -103,50 +115,100 @@ func (d download) open() (io.ReadCloser, error) {
 	return blob, err
 }
 
-// sendWhole sends blob as one message. If it does not fit, sendWhole has read a part of it, and sent nothing.
-func (d download) sendWhole(blob io.Reader) (fits bool, err error) {
-	memory := &d.c.srv.memory
-	share := &memoryShare{direction: outgoing}
-	defer memory.shrink(share, 0)
-	data, fits, err := d.readWhole(blob, share)
-	if !fits || err != nil {
-		return false, err
+// check reads blob to its end. It returns the contents too, unless they exceed maxBufferedBlob.
+func (d download) check(blob io.Reader) (data []byte, size int64, err error) {
+	buf := d.c.srv.blobBuffer()
+	defer d.c.srv.blobBuffers.Put(buf)
+	for d.c.ctx.Err() == nil {
+		chunk, end, err := readChunk(blob, buf)
+		size += int64(len(chunk))
+		if size <= maxBufferedBlob {
+			data = append(data, chunk...)
+		} else {
+			data = nil
+		}
+		if end || err != nil {
+			return data, size, err
+		}
 	}
+	return nil, 0, context.Cause(d.c.ctx)
+}
+
+// sendBuffered sends data as one message.
+func (d download) sendBuffered(data []byte) error {
 	// The messages are queued together, because the client must not be left with the contents but without their end.
 	messages := []zeowire.Message{d.start()}
 	if len(data) > 0 {
 		messages = append(messages, d.chunk(data))
 	}
-	if err := d.c.queuePart(append(messages, d.stop())...); err != nil || share.held == 0 {
-		return true, err
-	}
-	// The outbox is now charged instead. The share keeps a remainder, and thus any overdraft, until the client has read.
-	memory.add(share, memoryStep-share.held)
-	return true, d.c.queuePart()
+	return d.c.queuePart(append(messages, d.stop())...)
 }
 
-// readWhole returns the contents of blob, unless they exceed maxWholeBlob. It charges them to share.
-func (d download) readWhole(blob io.Reader, share *memoryShare) (data []byte, fits bool, err error) {
-	var chunks [][]byte
-	for size, end := 0, false; !end; {
-		buf := d.c.srv.blobBuffer()
-		defer d.c.srv.blobBuffers.Put(buf)
-		var chunk []byte
-		chunk, end, err = readChunk(blob, buf)
-		size += len(chunk)
-		if err != nil || size > maxWholeBlob {
-			return nil, false, err
-		}
-		if size > maxUnchargedBlob {
-			// The second half is for the chunks, and then for the encoded message. Downloads that took their memory
-			// in steps could use it all up, and would then wait for the one with the overdraft, however slow its client.
-			if err := d.c.srv.memory.grow(d.c.ctx, share, 2*maxWholeBlob); err != nil {
-				return nil, false, err
-			}
-		}
-		chunks = append(chunks, chunk)
+// sendChecked sends a blob that is known to be readable, and to have the given size.
+func (d download) sendChecked(blob io.Reader, size int64) error {
+	if size > maxWholeBlob {
+		return d.sendChunks(blob)
 	}
-	return bytes.Join(chunks, nil), true, nil
+	return d.sendWhole(blob, size)
+}
+
+// errIncompleteBlob is the reason for disconnecting a client that has received a part of a message.
+var errIncompleteBlob = errors.New("cannot complete the download of a blob")
+
+// sendWhole sends blob as one message, as it reads it. Other messages wait meanwhile. A failure closes the connection.
+func (d download) sendWhole(blob io.Reader, size int64) (err error) {
+	c := d.c
+	w := c.out.takeForStream()
+	if w == nil {
+		return c.closedError()
+	}
+	err = errIncompleteBlob // in case of a panic
+	defer func() {
+		if err != nil { // first, or the client would take the next messages for the rest of the blob
+			c.close(c.writeError(err))
+		}
+		_ = c.out.putBack(w, err) // it fails only if the socket is closed
+	}()
+	return d.writeWhole(w, blob, size)
+}
+
+// writeWhole writes the messages in w, and then those of the blob.
+func (d download) writeWhole(w *zeowire.Writer, blob io.Reader, size int64) error {
+	write := func(b []byte) error { return d.c.out.writeAll(d.c.nc, b, d.c.srv.cfg.WriteTimeout) }
+	head, tail, err := zeowire.BlobChunkFrame(w.Encoding, d.oid, d.serial, int(size))
+	if err != nil {
+		return err
+	}
+	if err := w.Message(d.start()); err != nil {
+		return err
+	}
+	if err := write(append(w.Bytes(), head...)); err != nil {
+		return err
+	}
+	buf := d.c.srv.blobBuffer()
+	defer d.c.srv.blobBuffers.Put(buf)
+	body := &io.LimitedReader{R: blob, N: size - 1} // the last byte may complete the message, so it waits for the end of blob
+	for end := false; !end; {
+		var chunk []byte
+		if chunk, end, err = readChunk(body, buf); err != nil {
+			return fmt.Errorf("%w: %v", errIncompleteBlob, err)
+		}
+		if err := write(chunk); err != nil {
+			return err
+		}
+	}
+	last, _, err := readChunk(blob, buf)
+	if err != nil {
+		return fmt.Errorf("%w: %v", errIncompleteBlob, err)
+	}
+	if body.N != 0 || len(last) != 1 {
+		return fmt.Errorf("%w: its size has changed", errIncompleteBlob)
+	}
+	w.Reset()
+	if err := w.Message(d.stop()); err != nil {
+		return err
+	}
+	return write(slices.Concat(last, tail, w.Bytes()))
 }
 
 // blobBuffer returns memory for a chunk, which the caller puts into s.blobBuffers afterwards.
@@ -169,18 +231,6 @@ func readChunk(r io.Reader, buf *[blobChunk]byte) (chunk []byte, end bool, err e
 		return buf[:size], true, nil
 	}
 	return buf[:size], false, err
-}
-
-// checkRest reads blob to its end.
-func (d download) checkRest(blob io.Reader) error {
-	buf := d.c.srv.blobBuffer() // the small reads of io.Discard would each pay for the mirror's timeout
-	defer d.c.srv.blobBuffers.Put(buf)
-	for d.c.ctx.Err() == nil {
-		if _, end, err := readChunk(blob, buf); end || err != nil {
-			return err
-		}
-	}
-	return context.Cause(d.c.ctx)
 }
 
 // sendChunks sends blob as it reads it.
@@ -235,10 +285,10 @@ func (c *conn) queuePart(messages ...zeowire.Message) error {
 		return nil
 	})
 	if err == nil && !ok {
-		err = context.Cause(c.ctx)
-		if err == nil {
-			err = errSlow
-		}
+		return c.closedError()
 	}
 	return err
 }
+
+// closedError returns the reason why the outbox is closed.
+func (c *conn) closedError() error { return cmp.Or(context.Cause(c.ctx), errSlow) }

@@ -5,10 +5,11 @@ import (
 	"context"
 	"errors"
 	"io"
+	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -93,32 +94,124 @@ func TestUnreadableBlobIsNotSentPartially(t *testing.T) {
 	}
 }
 
-// A client that does not read holds all the memory. Only other large downloads wait, and only until it is dropped.
-func TestDownloadsWaitForMemoryButCommitsDoNotWaitForThem(t *testing.T) {
+func TestClientsThatDoNotReadDelayNoDownloadAndNoCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const size, timeout = 2 * mebibyte, 2 * time.Second
+		const size = 2 * mebibyte
 		cfg := serving(newSizedBlobs())
 		cfg.MemoryBytes = mebibyte
-		cfg.WriteTimeout = timeout
 		srv := serveOnPipes(t, cfg)
-		stuck, other := srv.connect(t), srv.connect(t)
 		start := time.Now()
-		stuck.begin("sendBlob", oid(size), tid(1))
+		for range 4 {
+			srv.connect(t).begin("sendBlob", oid(size), tid(1))
+		}
 		synctest.Wait()
 
+		other := srv.connect(t)
 		other.download(mebibyte, 1)
-		other.commit(write{1, 0, strings.Repeat("x", size)})
-		if waited := time.Since(start); waited >= timeout {
-			t.Errorf("a small download and a commit have waited for %v", waited)
-		}
-		other = srv.connect(t)
 		other.download(size, 1)
-		if waited := time.Since(start); waited < timeout {
-			t.Errorf("a second download has exceeded the limit after %v", waited)
+		other.commit(write{1, 0, strings.Repeat("x", size)})
+		if waited := time.Since(start); waited >= time.Second {
+			t.Errorf("two downloads and a commit have waited for %v", waited)
 		}
-		other.download(size, 1) // the memory of the last one is free again
 	})
+}
+
+// scriptedBlobs is a storage whose blobs come from a function. It gets the number of the call, counted from 1.
+type scriptedBlobs struct {
+	*sizedBlobs
+	open func(call int64) io.Reader
+}
+
+func (s scriptedBlobs) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
+	return io.NopCloser(s.open(s.opened.Add(1))), nil
+}
+
+// The test is not parallel, because it measures the memory of the process.
+func TestDownloadsOfClientsThatDoNotReadTakeLittleMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, clients = 15 * mebibyte, 8
+		contents := blobOfSize(size)
+		srv := serveOnPipes(t, serving(scriptedBlobs{newSizedBlobs(), func(int64) io.Reader { return bytes.NewReader(contents) }}))
+		heap := func() int64 {
+			var stats runtime.MemStats
+			runtime.GC()
+			runtime.ReadMemStats(&stats)
+			return int64(stats.HeapAlloc)
+		}
+		before := heap()
+		for range clients {
+			srv.connect(t).begin("sendBlob", oid(size), tid(1))
+		}
+		synctest.Wait()
+		if used := heap() - before; used > clients*mebibyte {
+			t.Errorf("%d downloads hold %d bytes", clients, used)
+		}
+	})
+}
+
+// The client pauses for most of the write timeout, and the server has other messages for it.
+func TestSlowClientGetsItsDownloadAndTheMessagesBehindIt(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const size = 2 * mebibyte
+		cfg := serving(newSizedBlobs())
+		cfg.MemoryBytes = mebibyte
+		cfg.WriteTimeout = time.Minute
+		srv := serveOnPipes(t, cfg)
+		slow, other := srv.connect(t), srv.connect(t)
+		other.commit(write{1, 0, "before"})
+		time.Sleep(time.Second) // the invalidation is being written
+		id := slow.begin("sendBlob", oid(size), tid(1))
+		synctest.Wait()
+		slow.invalidated()
+		synctest.Wait()
+		last := other.commit(write{2, 0, "during"})
+		time.Sleep(20 * time.Second)
+		if _, err := slow.wait(id); err != nil {
+			t.Fatal(err)
+		}
+		downloaded := slices.Clone(slow.async[:3])
+		slow.async = slow.async[3:]
+		if got, _ := slow.invalidated(); got != last {
+			t.Errorf("the invalidation is %v, want %v", got, last)
+		}
+		slow.async = downloaded
+		slow.received(size)
+	})
+}
+
+// The client would take what follows an incomplete message for the rest of the blob.
+func TestBlobThatFailsWithinItsMessageDisconnectsTheClient(t *testing.T) {
+	t.Parallel()
+	const size = 2 * mebibyte
+	contents := blobOfSize(size + 1)
+	failsAfter := func(n int) io.Reader {
+		return io.MultiReader(bytes.NewReader(contents[:n]), iotest.ErrReader(syscall.EIO))
+	}
+	for name, second := range map[string]io.Reader{
+		"error in the middle": failsAfter(mebibyte),
+		"error at the end":    failsAfter(size),
+		"shorter":             bytes.NewReader(contents[:size-1]),
+		"longer":              bytes.NewReader(contents),
+	} {
+		t.Run(name, func(t *testing.T) {
+			srv := serve(t, serving(scriptedBlobs{newSizedBlobs(), func(call int64) io.Reader {
+				if call == 1 {
+					return bytes.NewReader(contents[:size])
+				}
+				return second
+			}}))
+			c := srv.dial(t, zeowire.Msgpack) // its message ends with the last byte of the blob
+			c.must("register", text("1"), zeowire.Bool(true))
+			c.begin("sendBlob", oid(size), tid(1))
+			c.closed()
+			if slices.ContainsFunc(c.async, func(m zeowire.Message) bool { return m.Name != "receiveBlobStart" }) {
+				t.Error("the client has received contents")
+			}
+			srv.logged(t, "cannot complete the download of a blob")
+		})
+	}
 }
 
 // slowBlobs pauses each blob for a second after 3 MiB.
@@ -134,30 +227,6 @@ func (pause) Read([]byte) (int, error) {
 func (s slowBlobs) OpenBlob(ctx context.Context, size storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	blob, err := s.sizedBlobs.OpenBlob(ctx, size, serial)
 	return io.NopCloser(io.MultiReader(io.LimitReader(blob, 3*mebibyte), pause{}, blob)), err
-}
-
-// The downloads of a burst must not fill the memory with their beginnings, and then wait for a client that does not read.
-func TestBurstOfDownloadsDoesNotWaitForAStalledClient(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const size, timeout = 5 * mebibyte, time.Minute
-		cfg := serving(slowBlobs{newSizedBlobs()})
-		cfg.MemoryBytes = 40 * mebibyte
-		cfg.WriteTimeout = timeout
-		srv := serveOnPipes(t, cfg)
-		start := time.Now()
-		srv.connect(t).begin("sendBlob", oid(size), tid(1))
-		time.Sleep(time.Millisecond)
-		var burst sync.WaitGroup
-		for range 4 {
-			c := srv.connect(t)
-			burst.Go(func() { c.download(size, 1) })
-		}
-		burst.Wait()
-		if waited := time.Since(start); waited >= timeout {
-			t.Errorf("the downloads have waited for %v", waited)
-		}
-	})
 }
 
 // The shutdown would cut the download short, and ZEO's client would keep the part.

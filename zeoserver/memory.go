@@ -10,33 +10,20 @@ import (
 // memoryBudget limits the memory of all connections together: partially received large messages,
 // staged transactions, loaded records, and unsent replies. Small amounts per connection are not counted.
 //
-// A user that can spill to a file calls tryCharge. The reader of a large message, and a download,
-// wait in grow. Other users, such as loads, call charge, which leaves less for the rest. One share
-// of each direction at a time may exceed the limit, so that a message of any size gets through and
-// users with partial messages cannot deadlock.
+// A user that can spill to a file calls tryCharge. The reader of a large message waits in grow. Other
+// users, such as loads, call charge, which leaves less for the rest. One share at a time may exceed
+// the limit, so that a message of any size gets through and users with partial messages cannot deadlock.
 type memoryBudget struct {
 	limit int64
 	used  atomic.Int64 // changed under mu
 
 	mu        sync.Mutex // guards the fields below
-	overdrawn [directions]*memoryShare
+	overdrawn *memoryShare
 	waiting   []*memoryWaiter
 }
 
 // memoryShare is the memory charged to one user. It is not safe for concurrent use.
-type memoryShare struct {
-	held      int64
-	direction direction
-}
-
-// direction separates the overdrafts, so that no commit waits for a client that downloads slowly.
-type direction int
-
-const (
-	incoming direction = iota
-	outgoing
-	directions // their number
-)
+type memoryShare struct{ held int64 }
 
 type memoryWaiter struct {
 	share   *memoryShare
@@ -114,22 +101,21 @@ func (m *memoryBudget) shrink(s *memoryShare, size int64) {
 	defer m.mu.Unlock()
 	m.used.Add(min(size-s.held, 0))
 	s.held = min(size, s.held)
-	if m.overdrawn[s.direction] == s {
-		m.overdrawn[s.direction] = nil
+	if m.overdrawn == s {
+		m.overdrawn = nil
 	}
 	m.grantLocked()
 }
 
 // grantLocked serves the waiters in order. A waiter that does not fit is served only if no other
-// share of its direction has overdrawn the budget.
+// share has overdrawn the budget.
 func (m *memoryBudget) grantLocked() {
 	m.waiting = slices.DeleteFunc(m.waiting, func(w *memoryWaiter) bool {
-		overdrawn := &m.overdrawn[w.share.direction]
-		if m.used.Load()+w.more > m.limit && *overdrawn != w.share {
-			if *overdrawn != nil {
+		if m.used.Load()+w.more > m.limit && m.overdrawn != w.share {
+			if m.overdrawn != nil {
 				return false
 			}
-			*overdrawn = w.share
+			m.overdrawn = w.share
 		}
 		m.used.Add(w.more)
 		w.share.held += w.more

@@ -20,8 +20,8 @@ const writeStep = 256 << 10
 
 // outbox is the send queue of a connection. Any goroutine may append whole frames. One goroutine at
 // a time takes the entire queue and writes it: either the writer, which may block, or the goroutine
-// that appended replies, which writes only what the socket accepts without blocking. The backlog
-// limits are described further down.
+// that appended replies, which writes only what the socket accepts without blocking, or a download;
+// see takeForStream. The backlog limits are described further down.
 type outbox struct {
 	limit       int // Config.SendBufferBytes
 	memory      *memoryBudget
@@ -40,6 +40,7 @@ type outbox struct {
 	waiters   int             // goroutines that wait for hasSpace
 	reserved  int             // bytes of large records that are being loaded or wait for space; see load_memory.go
 	accounted int             // bytes charged to memory
+	wanted    bool            // takeForStream is waiting for the write in progress
 	closed    bool
 	slow      bool
 	recent    recentPublications
@@ -166,7 +167,7 @@ func (o *outbox) flush(nc net.Conn, timeout time.Duration) error {
 		return o.flushDirect()
 	}
 	o.mu.Lock()
-	if o.queue.Len() == 0 || o.spare == nil || o.closed {
+	if o.queue.Len() == 0 || o.isTakenLocked() || o.closed {
 		o.mu.Unlock()
 		return nil
 	}
@@ -178,7 +179,7 @@ func (o *outbox) flush(nc net.Conn, timeout time.Duration) error {
 // flushDirect writes as much of the queue as possible without blocking.
 func (o *outbox) flushDirect() error {
 	o.mu.Lock()
-	if o.queue.Len() == 0 || o.spare == nil || o.closed { // a write in progress continues with the queue
+	if o.queue.Len() == 0 || o.isTakenLocked() || o.closed { // a write in progress continues with the queue
 		o.mu.Unlock()
 		return nil
 	}
@@ -237,7 +238,7 @@ func (o *outbox) take() (w *zeowire.Writer, written int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for waited := false; ; {
-		for o.partial == nil && (o.queue.Len() == 0 || o.spare == nil) {
+		for o.partial == nil && (o.queue.Len() == 0 || o.isTakenLocked()) {
 			if o.closed && o.spare != nil {
 				return nil, 0
 			}
@@ -260,6 +261,25 @@ func (o *outbox) take() (w *zeowire.Writer, written int) {
 		o.mu.Lock()
 	}
 }
+
+// takeForStream waits for the write in progress, and takes the queue. The caller writes it, may continue with frames of
+// its own, and then calls putBack. The result is nil if the outbox is closed. Calls must not overlap.
+func (o *outbox) takeForStream() *zeowire.Writer {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.wanted = true
+	for !o.closed && o.spare == nil {
+		o.awaitSpaceLocked()
+	}
+	o.wanted = false
+	if o.closed {
+		return nil
+	}
+	return o.takeLocked()
+}
+
+// isTakenLocked reports whether a write is in progress, or a stream is next.
+func (o *outbox) isTakenLocked() bool { return o.spare == nil || o.wanted && !o.closed }
 
 func (o *outbox) takeLocked() *zeowire.Writer {
 	w := o.queue
