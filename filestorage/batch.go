@@ -82,11 +82,12 @@ func (t *txn) CommitBatch(ctx context.Context, txns []storage.Txn, voted func(st
 			clear(t.changes)
 			s.voter.changeLists.Put(new(t.changes[:0]))
 		}
-		t.end()
+		t.end(ctx)
 	}
 	if err != nil || wait == nil {
 		return err
 	}
+	defer s.blobs.FollowDeferred(ctx)()
 	if err := s.queue.Await(context.WithoutCancel(ctx), wait); err != nil {
 		return &storage.OutcomeUnknownError{TID: t.meta.TID, Err: err}
 	}
@@ -104,7 +105,7 @@ func (s *Storage) queueBatch(ctx context.Context, txns []*txn, voted func(storag
 	if !ok {
 		b = new(batch)
 	}
-	defer s.releaseBatch(b)
+	defer s.releaseBatch(ctx, b)
 	last, err := s.voteBatch(ctx, b, txns)
 	if err != nil {
 		return nil, err
@@ -214,9 +215,9 @@ func (p *pending) appendTo(b []byte) []byte {
 
 // releaseBatch recycles b, and removes the blobs of the transactions that were not queued. The
 // caller holds the commit lock.
-func (s *Storage) releaseBatch(b *batch) {
+func (s *Storage) releaseBatch(ctx context.Context, b *batch) {
 	for _, p := range b.txns {
-		p.removeInstalled()
+		p.removeInstalled(ctx)
 	}
 	clear(b.txns)
 	clear(b.records)

@@ -114,7 +114,13 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	s = disk.openOn(t, path, func(f filestorage.File) filestorage.File { file.File = f; return file })
 	defer s.Close()
 	serials := make(map[storage.OID]storage.TID)
-	for range sized(20, 8) {
+	for i := range sized(20, 8) {
+		if i%2 == 0 { // an image, whose directories have two new parents
+			first := storage.OID(i+1)<<24 - imageBlobs/2
+			if err := commitTaken(t.Context(), s, newBlobs(first, imageBlobs)); err != nil {
+				t.Fatal(err)
+			}
+		}
 		oid := storage.OID(random.IntN(4) << (8 * random.IntN(3))) // so that parent directories are created too
 		content := strings.NewReader(blobContent(random))
 		last := commit(t, s, storage.Meta{Deferred: random.IntN(2) == 0}, func(txn storage.Txn) error {

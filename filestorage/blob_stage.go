@@ -62,8 +62,8 @@ func (t *txn) acceptBlob(ctx context.Context, op string, c change, data []byte) 
 }
 
 // dropBlobs removes the staged blobs that were not installed.
-func (t *txn) dropBlobs() {
-	t.s.blobs.Drop(t.blobs)
+func (t *txn) dropBlobs(ctx context.Context) {
+	t.s.blobs.Drop(ctx, t.blobs)
 	t.blobs = nil
 }
 

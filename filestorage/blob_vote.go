@@ -31,8 +31,12 @@ func (p *pending) installBlobs(ctx context.Context) error {
 		if err := p.installBlob(ctx, r, known); err != nil {
 			return err
 		}
+		deadline.Report(ctx)
 	}
-	return nil
+	if p.t.meta.Deferred || len(p.installed) == 0 {
+		return nil
+	}
+	return p.t.s.blobs.SyncInstalled(ctx, p.installed)
 }
 
 func (p *pending) installBlob(ctx context.Context, r *pendingRecord, known *blobstore.Filter) (err error) {
@@ -101,8 +105,8 @@ func (p *pending) checkNotBlob(ctx context.Context, undone storage.TID, state ob
 }
 
 // removeInstalled removes the blobs of an uncommitted transaction.
-func (p *pending) removeInstalled() {
-	p.t.s.blobs.RemoveAborted(p.installed)
+func (p *pending) removeInstalled(ctx context.Context) {
+	p.t.s.blobs.RemoveAborted(ctx, p.installed)
 	p.installed = nil
 }
 

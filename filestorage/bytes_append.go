@@ -110,6 +110,7 @@ func (c byteCopier) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Pie
 		return 0, err
 	}
 	defer s.queue.Unlock()
+	defer s.blobs.FollowDeferred(ctx)()
 	w := &byteWriter{s: s, ctx: ctx, tail: s.queue.Tail().Position, staged: make(map[blobstore.Name]*blobstore.Staged)}
 	w.written, w.synced = w.tail.End, w.tail.End
 	defer func() { err = cmp.Or(err, w.end()) }()
@@ -370,7 +371,7 @@ func (w *byteWriter) fail(err error) {
 // end commits the complete transactions, and removes the rest.
 func (w *byteWriter) end() error {
 	s := w.s
-	s.blobs.Drop(slices.Collect(maps.Values(w.staged)))
+	s.blobs.Drop(w.ctx, slices.Collect(maps.Values(w.staged)))
 	if w.journal == nil {
 		return nil
 	}

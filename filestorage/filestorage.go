@@ -293,7 +293,7 @@ func (s *Storage) closeLog() error {
 	err := s.queue.Err()
 	if p := s.voter.voted; p != nil && !p.unwritten {
 		err = errors.Join(err, s.f.Truncate(s.end))
-		p.removeInstalled()
+		p.removeInstalled(context.Background())
 	}
 	// Sync before the index is saved. Open would reject an index that is ahead of the data, and
 	// scan the whole file.

@@ -87,7 +87,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	}
 	s.trySaveSums()
 	if len(blobs) > 0 && !s.sharesBlobDir() {
-		s.blobs.RemoveTruncated(blobs)
+		s.blobs.RemoveTruncated(ctx, blobs)
 	}
 	return nil
 }

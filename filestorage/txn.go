@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -206,8 +207,11 @@ func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error
 	if t.inMemory+c.size <= spillAfter {
 		c.data = data
 		t.inMemory += c.size
-	} else if err := t.spillData(&c, data); err != nil {
-		return err
+	} else {
+		if err := t.spillData(&c, data); err != nil {
+			return err
+		}
+		deadline.Report(ctx)
 	}
 	t.changes = append(t.changes, c)
 	return nil
@@ -247,8 +251,8 @@ func (t *txn) bytes(p payload) ([]byte, error) {
 	return data, nil
 }
 
-// Abort implements storage.Txn. Like Finish, it waits only for the disk and ignores the context.
-func (t *txn) Abort(context.Context) error {
+// Abort implements storage.Txn. Like Finish, it waits only for the disk and cannot be canceled.
+func (t *txn) Abort(ctx context.Context) error {
 	if t.state == stateEnded {
 		return nil
 	}
@@ -257,7 +261,7 @@ func (t *txn) Abort(context.Context) error {
 		return nil
 	}
 	defer t.s.calls.Done()
-	defer t.end()
+	defer t.end(ctx)
 	if t.state != stateVoted || t.pending.unwritten {
 		return nil
 	}
@@ -268,15 +272,15 @@ func (t *txn) Abort(context.Context) error {
 }
 
 // end releases the transaction's resources, including the commit lock. The caller has called enter.
-func (t *txn) end() {
+func (t *txn) end(ctx context.Context) {
 	if t.state == stateVoted {
-		t.pending.removeInstalled() // before another transaction with the same tid can vote
+		t.pending.removeInstalled(ctx) // before another transaction with the same tid can vote
 		t.s.voter.voted = nil
 		t.s.queue.Unlock()
 	}
 	t.state = stateEnded
 	t.changes, t.pending = nil, nil
-	t.dropBlobs()
+	t.dropBlobs(ctx)
 	if t.spill != nil {
 		t.s.spills.Delete(t.spill)
 		_ = t.spill.close() // the file is unlinked and no longer needed
@@ -316,12 +320,12 @@ func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error
 	s, p, tid := t.s, t.pending, t.meta.TID
 	if p.unwritten {
 		if err := p.store(context.WithoutCancel(ctx)); err != nil {
-			t.end()
+			t.end(ctx)
 			return nil, err
 		}
 	}
 	last, err := p.enqueue(make([]oidindex.Entry, 0, len(p.records)))
-	t.end()
+	t.end(ctx)
 	if err != nil {
 		return nil, &storage.OutcomeUnknownError{TID: tid, Err: err}
 	}
@@ -329,6 +333,9 @@ func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error
 		return func(context.Context) error { return nil }, nil
 	}
 	return func(ctx context.Context) error {
+		if last.Deferred {
+			defer s.blobs.FollowDeferred(ctx)()
+		}
 		err := s.awaitQueued(ctx, last)
 		if err != nil && ctx.Err() == nil {
 			err = &storage.OutcomeUnknownError{TID: tid, Err: err}
@@ -408,6 +415,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
+	defer s.blobs.FollowDeferred(ctx)()
 	if err := s.queue.LockDrained(ctx); err != nil { // empties the queue
 		return err
 	}

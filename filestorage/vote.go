@@ -78,7 +78,7 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	defer t.s.calls.Done()
 	vote, err := t.vote(ctx)
 	if err != nil {
-		t.end()
+		t.end(ctx)
 	}
 	return vote, err
 }
@@ -104,7 +104,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 			p.unwritten, err = true, s.queue.MarkVoted()
 		}
 		if err != nil {
-			p.removeInstalled()
+			p.removeInstalled(ctx)
 		}
 	}
 	if err != nil {

@@ -249,6 +249,7 @@ func (d *directory) nameBlobs(blobs []*bulkBlob) error {
 			return err
 		}
 		d.table.record(b.name, b.sums)
+		d.deferred.report()
 	}
 	d.table.syncDamage()
 	d.deferred.mu.Lock()

@@ -1,6 +1,7 @@
 package blobstore
 
 import (
+	"context"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
@@ -24,6 +26,26 @@ type deferredDirs struct {
 
 	syncing sync.Mutex // held during a sync, so that no caller returns before it is complete; guards err
 	err     error      // permanent, because a second fsync could falsely report success
+
+	waiting sync.Map // the *deadline.Progress of each caller of FollowDeferred
+}
+
+// FollowDeferred makes each step of SyncDeferred progress of ctx, until stop is called. It is for a caller that waits
+// for deferred transactions, which another goroutine may be syncing. s may be nil.
+func (s *Store) FollowDeferred(ctx context.Context) (stop func()) {
+	if s == nil {
+		return func() {}
+	}
+	key := &ctx // unique, whereas calls may share a Progress
+	s.dir.deferred.waiting.Store(key, deadline.ProgressOf(ctx))
+	return func() { s.dir.deferred.waiting.Delete(key) }
+}
+
+// report passes a step on to the callers of FollowDeferred.
+func (q *deferredDirs) report() {
+	for _, progress := range q.waiting.Range {
+		progress.(*deadline.Progress).Report(0)
+	}
 }
 
 // syncLater leaves the fsync of the directory at path to the next syncDeferred.
@@ -93,7 +115,10 @@ func (d *directory) syncDeferred() error {
 				continue
 			}
 		}
-		group.Go(func() error { return ignoreMissing(d.syncDir(path)) }) // a pack removes empty directories
+		group.Go(func() error {
+			defer q.report()
+			return ignoreMissing(d.syncDir(path)) // a pack removes empty directories
+		})
 	}
 	q.err = group.Wait()
 	return q.err

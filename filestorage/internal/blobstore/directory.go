@@ -9,12 +9,14 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
@@ -65,8 +67,8 @@ type directory struct {
 	// mkdirLock is held while object directories are created.
 	mkdirLock chan struct{}
 	mu        sync.Mutex // guards creating and syncedParents; never held across I/O
-	// creating is the topmost directory that the holder of mkdirLock may have created, or "".
-	creating string
+	// creating holds the paths of the directories that the holder of mkdirLock may have created.
+	creating map[string]bool
 	// syncedParents holds the paths of directories whose subdirectories are known to be durable, or to
 	// become so with the next syncDeferred. Elsewhere, a killed process may have left unsynced ones.
 	syncedParents map[string]bool
@@ -291,41 +293,64 @@ func (d *directory) mode() fs.FileMode {
 	return info.Mode().Perm() | privateDir
 }
 
-// makeOIDDir creates the directory for oid's blobs and returns its path. If deferred is set, it
-// leaves the fsyncs to syncDeferred.
-func (d *directory) makeOIDDir(oid storage.OID, deferred bool) (path string, err error) {
+// makeOIDDirs creates the directories for the blobs of oids. It fsyncs each parent once, concurrently with the
+// others. If deferred is set, it leaves the fsyncs to syncDeferred. ctx only gets the progress.
+func (d *directory) makeOIDDirs(ctx context.Context, deferred bool, oids ...storage.OID) (err error) {
 	d.mkdirLock <- struct{}{}
 	defer func() {
 		d.mu.Lock()
-		d.creating = ""
+		clear(d.creating)
 		if err != nil { // a new directory may be left unsynced
 			clear(d.syncedParents)
 		}
 		d.mu.Unlock()
 		<-d.mkdirLock
 	}()
-	mkdir := func(path string) error {
-		d.mu.Lock()
-		if d.creating == "" || len(path) < len(d.creating) {
-			d.creating = path
-		}
-		d.mu.Unlock()
-		return os.Mkdir(path, 0o777)
+	unsynced := make(map[string]bool)
+	changed := func(parent string) error {
+		unsynced[parent] = true
+		return nil
 	}
-	dir := d.oidDir(oid)
-	path = filepath.Join(d.path, dir)
+	for _, oid := range oids {
+		dir := d.oidDir(oid)
+		err := d.makeDirWith(filepath.Join(d.path, dir), d.mkdirAnnounced, changed)
+		if deferred {
+			d.syncParentsLater(dir)
+		}
+		if err != nil {
+			return err
+		}
+		for !deferred && dir != "." {
+			dir = filepath.Dir(dir)
+			if parent := filepath.Join(d.path, dir); !d.syncedParents[parent] { // only the holder of mkdirLock writes it
+				unsynced[parent] = true
+			}
+		}
+		deadline.Report(ctx)
+	}
 	if deferred {
-		defer d.syncParentsLater(dir)
-		return path, d.makeDirWith(path, mkdir, func(string) error { return nil })
+		return nil
 	}
-	err = d.makeDirWith(path, mkdir, d.syncParent)
-	for err == nil && dir != "." {
-		dir = filepath.Dir(dir)
-		if parent := filepath.Join(d.path, dir); !d.syncedParents[parent] { // only this goroutine writes it
-			err = ignoreMissing(d.syncParent(parent)) // a pack removes empty directories; see place
-		}
+	parents := slices.Sorted(maps.Keys(unsynced))
+	return cmp.Or(newHelpers().run(context.WithoutCancel(ctx), len(parents), func(i int) error {
+		return ignoreMissing(d.syncParent(parents[i])) // a pack removes empty directories; see place
+	})...)
+}
+
+// makeOIDDir is makeOIDDirs for one object.
+func (d *directory) makeOIDDir(oid storage.OID, deferred bool) error {
+	return d.makeOIDDirs(context.Background(), deferred, oid)
+}
+
+// mkdirAnnounced creates a directory that isDurable rejects until the caller releases mkdirLock.
+func (d *directory) mkdirAnnounced(path string) error {
+	d.mu.Lock()
+	if d.creating == nil {
+		d.creating = make(map[string]bool)
 	}
-	return path, err
+	d.creating[path] = true
+	d.mu.Unlock()
+	return os.Mkdir(path, 0o777)
 }
 
 // isDurable reports whether the existing directory of oid and its parents are known to be durable.
@@ -334,7 +359,7 @@ func (d *directory) isDurable(oid storage.OID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for dir := d.oidDir(oid); dir != "."; dir = filepath.Dir(dir) {
-		if path := filepath.Join(d.path, dir); path == d.creating || !d.syncedParents[filepath.Dir(path)] {
+		if path := filepath.Join(d.path, dir); d.creating[path] || !d.syncedParents[filepath.Dir(path)] {
 			return false
 		}
 	}
@@ -398,7 +423,7 @@ func (d *directory) syncDir(path string) error {
 	if !d.sync {
 		return nil
 	}
-	dir, err := os.Open(path)
+	dir, err := osfile.OpenRegular(path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -421,19 +446,18 @@ const placeAttempts = 10
 
 // place calls f, which puts a file into oid's directory. It creates the directory and retries if it
 // is missing, because a concurrent pack removes empty directories. A directory that exists may
-// have just been created by another transaction, so place also makes it durable; see makeOIDDir for
+// have just been created by another transaction, so place also makes it durable; see makeOIDDirs for
 // deferred.
 func (d *directory) place(oid storage.OID, deferred bool, f func() error) error {
 	var err error
 	for range placeAttempts {
 		if err = f(); err == nil && !d.isDurable(oid) {
-			_, err = d.makeOIDDir(oid, deferred)
-			return err
+			return d.makeOIDDir(oid, deferred)
 		}
 		if !isMissing(err) {
 			return err
 		}
-		if _, err := d.makeOIDDir(oid, deferred); err != nil {
+		if err := d.makeOIDDir(oid, deferred); err != nil {
 			return err
 		}
 	}

@@ -4,11 +4,12 @@
 // # Commits
 //
 //  1. [Store.Stage] copies the blob to a file in tmp and fsyncs it. A deferred transaction leaves the
-//     fsync to a goroutine, for which the next step waits.
+//     fsync to a goroutine, for which the next step waits. [Store.Take] does this ahead of the
+//     transaction, for all its blobs concurrently.
 //  2. The vote, which knows the tid, calls [Store.Install] before it writes the transaction. That renames
-//     the file to its final name and fsyncs the directory. A deferred transaction leaves that fsync to
-//     [Store.SyncDeferred], which precedes the write of its status. A finished transaction on disk
-//     therefore implies that its blobs are durable.
+//     the file to its final name. [Store.SyncInstalled] then fsyncs all the directories concurrently. A
+//     deferred transaction leaves that to [Store.SyncDeferred], which precedes the write of its status.
+//     A finished transaction on disk therefore implies that its blobs are durable.
 //  3. The transaction calls [Store.Finish] or [Store.RemoveAborted], and in either case [Store.Drop].
 //
 // In a long run of deferred transactions, SyncDeferred also syncs and renames the files; see bulk.go.

@@ -3,6 +3,7 @@ package blobstore
 import (
 	"bytes"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -86,6 +87,9 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 			if _, err := a.Install(t.Context(), b, far, deferred); err != nil {
 				return err
 			}
+			if !deferred {
+				return a.SyncInstalled(t.Context(), []Name{far})
+			}
 			a.Finish([]*Staged{b})
 			return a.SyncDeferred()
 		}
@@ -111,7 +115,15 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 		},
 		"undo": func(t *testing.T, a *replica) ([]string, error) {
 			_, err := a.InstallEarlier(t.Context(), one.TID, next, false)
-			return []string{a.Path(next.OID, next.TID)}, err
+			return []string{a.Path(next.OID, next.TID)}, errors.Join(err, a.SyncInstalled(t.Context(), []Name{next}))
+		},
+		"taken blobs": func(t *testing.T, a *replica) ([]string, error) {
+			names := []Name{next, far, {far.OID + 1, 2}, {far.OID << 8, 2}}
+			var paths []string
+			for _, name := range names {
+				paths = append(paths, a.Path(name.OID, name.TID))
+			}
+			return paths, commitTaken(t, a.Store, names)
 		},
 		"copy in place of a link": func(t *testing.T, a *replica) ([]string, error) {
 			to := a.Path(next.OID, next.TID)
@@ -165,6 +177,28 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 			return []string{filepath.Join(a.Dir(), blobdir.Marker)}, a.dir.writeMarker(blobdir.Marker, blobdir.Bushy)
 		},
 	}
+}
+
+// commitTaken commits blobs that it stages with Take.
+func commitTaken(t *testing.T, s *Store, names []Name) error {
+	var blobs []storage.NewBlob
+	for _, name := range names {
+		blobs = append(blobs, storage.NewBlob{OID: name.OID, Bytes: io.NewSectionReader(strings.NewReader("new"), 0, 3)})
+	}
+	taken, err := s.Take(t.Context(), blobs)
+	if err != nil {
+		return err
+	}
+	for i, name := range names {
+		blob, err := taken[i].Open(t.Context())
+		check(t, err)
+		defer blob.Close()
+		check(t, s.Stage(t.Context(), Upload{OID: name.OID}, blob, func(b *Staged) error {
+			_, err := s.Install(t.Context(), b, name, false)
+			return err
+		}))
+	}
+	return s.SyncInstalled(t.Context(), names)
 }
 
 // watchedReplica returns a replica with blob one, whose fsyncs are recorded.
@@ -258,7 +292,7 @@ func TestSumsThatCannotBeRecomputedAreDurable(t *testing.T) {
 				t.Error("the damage is not marked")
 			}
 		},
-		"truncation": func(_ *testing.T, a, _ *replica) { a.RemoveTruncated([]Name{one}) },
+		"truncation": func(t *testing.T, a, _ *replica) { a.RemoveTruncated(t.Context(), []Name{one}) },
 		"accepted replacement": func(t *testing.T, a, _ *replica) {
 			a.distrustSums(t)
 			overwrite(t, a.path(), "from tape")
@@ -327,7 +361,9 @@ func TestFailedSyncOfABlobsNameFailsTheStorage(t *testing.T) {
 	staged := stage(t, s, Upload{OID: one.OID}, "good")
 	s.opts.Fail = func(string, error) { failed = true }
 	s.Hooks().SetSync(func(*os.File) error { return syscall.EIO })
-	if _, err := s.Install(t.Context(), staged, one, false); err == nil || !failed {
+	_, err := s.Install(t.Context(), staged, one, false)
+	check(t, err)
+	if err := s.SyncInstalled(t.Context(), []Name{one}); err == nil || !failed {
 		t.Errorf("the storage has failed: %t, %v", failed, err)
 	}
 }

@@ -74,7 +74,7 @@ func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
 		"one file":     func(a, b, _ *replica) { check(t, errors.Join(os.Remove(b.path()), os.Link(a.path(), b.path()))) },
 		"one in sync":  func(_, b, _ *replica) { b.outside = true },
 		"copied by a resync": func(a, b, backup *replica) {
-			b.RemoveTruncated([]Name{one})
+			b.RemoveTruncated(t.Context(), []Name{one})
 			a.others = []*replica{b}
 			a.wantRefused(t)
 			check(t, copyBlobTo(t, b.Store, one, a))

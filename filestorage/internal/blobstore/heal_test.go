@@ -251,7 +251,7 @@ func TestBlobThatWasAdoptedDuringACopyIsNeverShortened(t *testing.T) {
 func TestRepairDoesNotBringBackARemovedBlob(t *testing.T) {
 	a, b := pair(t, "good")
 	overwrite(t, a.path(), "evil")
-	b.asked = func() { a.RemoveTruncated([]Name{one}) }
+	b.asked = func() { a.RemoveTruncated(t.Context(), []Name{one}) }
 	_, err := read(t.Context(), a.Store, one)
 	wantError[*storage.NotFoundError](t, err)
 	wantFiles(t, a.Dir())
@@ -312,7 +312,7 @@ func TestReaderDoesNotTimeOutBehindALongRepair(t *testing.T) {
 
 func TestCopyOfDamageWithFreshSumsDecidesNothing(t *testing.T) {
 	a, b := pair(t, "good")
-	b.RemoveTruncated([]Name{one})
+	b.RemoveTruncated(t.Context(), []Name{one})
 	overwrite(t, a.path(), "evil")
 	a.wantRefused(t)
 	commit(t, b.Store, one, "evil")

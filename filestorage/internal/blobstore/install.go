@@ -1,9 +1,11 @@
 package blobstore
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
@@ -11,9 +13,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Install gives a staged blob its final name, which is durable unless deferred is set. A bulk blob is renamed
-// later. placed reports, even with an error, that an abort must pass name to RemoveAborted. The caller holds
-// the commit lock.
+// Install gives a staged blob its final name, or leaves that to SyncDeferred for a bulk blob. Unless deferred is set,
+// the caller must pass name to SyncInstalled. placed reports that an abort must pass it to RemoveAborted. The caller
+// holds the commit lock.
 func (s *Store) Install(ctx context.Context, blob *Staged, name Name, deferred bool) (placed bool, err error) {
 	if blob.bulk != nil {
 		blob.bulk.name, blob.bulk.sums, blob.bulk.final = name, blob.sums, s.dir.file(name.OID, name.TID)
@@ -53,14 +55,30 @@ func (s *Store) install(ctx context.Context, name Name, sum *sums, deferred bool
 	deadline.Report(ctx)
 	if deferred {
 		d.syncLater(filepath.Dir(final))
-	} else if err := d.syncDir(filepath.Dir(final)); err != nil {
-		err = s.opts.IOError("vote: move blob into place", err)
-		if !osfile.IsFull(err) && !readers.IsLocal(err) { // a later fsync could falsely report success
-			s.opts.Fail("blob fsync failed", err)
-		}
-		return true, err
 	}
 	d.table.record(name, sum)
 	d.table.syncDamage()
 	return true, nil
+}
+
+// SyncInstalled makes the names of a transaction's installed blobs durable, with concurrent fsyncs. It must precede
+// the write of the transaction (rule G9). The caller holds the commit lock.
+func (s *Store) SyncInstalled(ctx context.Context, names []Name) error {
+	var fatal atomic.Pointer[error] // a harmless failure of another fsync must not hide it
+	failures := newHelpers().run(ctx, len(names), func(i int) error {
+		err := s.dir.syncDir(filepath.Dir(s.dir.file(names[i].OID, names[i].TID)))
+		if err == nil {
+			return nil
+		}
+		err = s.opts.IOError("vote: move blob into place", err)
+		if !osfile.IsFull(err) && !readers.IsLocal(err) { // a later fsync could falsely report success
+			fatal.Store(&err)
+		}
+		return err
+	})
+	if err := fatal.Load(); err != nil {
+		s.opts.Fail("blob fsync failed", *err)
+		return *err
+	}
+	return cmp.Or(failures...)
 }

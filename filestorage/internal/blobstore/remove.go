@@ -17,13 +17,14 @@ import (
 // RemoveAborted removes the blobs that a transaction has installed. It must be certain that the transaction
 // does not commit, even after a crash. A failure is only logged, because orphaned files are harmless. The
 // caller holds the commit lock. s may be nil if there are no names.
-func (s *Store) RemoveAborted(names []Name) {
+func (s *Store) RemoveAborted(ctx context.Context, names []Name) {
 	for _, name := range names {
 		s.dir.table.free(name)
 		if err := ignoreMissing(os.Remove(s.dir.file(name.OID, name.TID))); err != nil {
 			s.opts.Log.Warn("failed to remove the blob of an aborted transaction",
 				"backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
 		}
+		deadline.Report(ctx)
 	}
 }
 
@@ -63,8 +64,8 @@ func (s *Store) RemoveOrphan(name Name, mayBeBlob func() (bool, error)) error {
 
 // RemoveTruncated removes the blobs of durably truncated transactions, which Save has kept. A failure is only
 // logged, because orphaned files are harmless. The caller holds the commit lock.
-func (s *Store) RemoveTruncated(names []Name) {
-	if err := s.dir.detachLinks(context.Background(), s.dir, names); err != nil {
+func (s *Store) RemoveTruncated(ctx context.Context, names []Name) {
+	if err := s.dir.detachLinks(context.WithoutCancel(ctx), s.dir, names); err != nil {
 		s.opts.Log.Warn("keeping the blobs of truncated transactions: other blobs may link to them", "backend", s.opts.DataFile, "err", err)
 		return
 	}
@@ -73,6 +74,7 @@ func (s *Store) RemoveTruncated(names []Name) {
 			s.opts.Log.Warn("failed to remove the blob of a truncated transaction",
 				"backend", s.opts.DataFile, "oid", name.OID, "tid", name.TID, "err", err)
 		}
+		deadline.Report(ctx)
 	}
 	s.dir.table.report(s.dir.table.sync()) // a resync may store other contents under these names
 }

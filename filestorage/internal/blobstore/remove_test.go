@@ -39,7 +39,7 @@ func TestTruncatedBlobStaysWhileALinkMayNeedIt(t *testing.T) {
 	a, w := watchedReplica(t)
 	check(t, os.Symlink(a.path(), a.Path(1, 2)))
 	w.failing = 1
-	a.RemoveTruncated([]Name{one})
+	a.RemoveTruncated(t.Context(), []Name{one})
 	wantContents(t, a.path(), "good")
 }
 
@@ -59,7 +59,7 @@ func TestRemovalOfABlobKeepsTheLinkToItsDirectory(t *testing.T) {
 	commit(t, a.Store, Name{1, 2}, "truncated")
 	dir, elsewhere := filepath.Dir(a.path()), filepath.Join(t.TempDir(), "moved")
 	check(t, errors.Join(os.Rename(dir, elsewhere), os.Symlink(elsewhere, dir)))
-	a.RemoveTruncated([]Name{{1, 2}})
+	a.RemoveTruncated(t.Context(), []Name{{1, 2}})
 	wantBlob(t, a.Store, one, "good")
 }
 
@@ -164,7 +164,7 @@ func TestPackRescuesTheLastCopyOfABlob(t *testing.T) {
 func TestRescueDoesNotOverwriteABlobThatHasReturned(t *testing.T) {
 	a, b := pair(t, "good")
 	placeFile(t, a.dir.old().file(one.OID, one.TID), "outvoted")
-	a.RemoveTruncated([]Name{one})
+	a.RemoveTruncated(t.Context(), []Name{one})
 	b.down, b.asked = true, func() { commit(t, a.Store, one, "good") }
 	check(t, removeOldBlobs(t, a))
 	a.want(t, "good")

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
@@ -41,6 +42,7 @@ func (s *Store) Save(ctx context.Context, path string, names []Name) error {
 			return err
 		}
 		kept.table.record(name, d.table.recorded(name))
+		deadline.Report(ctx)
 	}
 	return nil
 }

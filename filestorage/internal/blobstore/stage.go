@@ -9,9 +9,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -56,6 +58,7 @@ func (s *Store) Stage(ctx context.Context, u Upload, blob io.Reader, accept func
 			return err
 		}
 	}
+	deadline.Report(ctx)
 	if err := accept(staged); err != nil {
 		s.releaseBulk(staged)
 		return errors.Join(err, ignoreMissing(os.Remove(staged.temp)))
@@ -142,11 +145,12 @@ func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob 
 		}
 		n, readErr := blob.Read(*buf)
 		sum.add((*buf)[:n])
-		if err := s.writeBlob(f, (*buf)[:n]); err != nil {
-			return err
-		}
 		empty++
 		if n > 0 {
+			if err := s.writeBlob(f, (*buf)[:n]); err != nil {
+				return err
+			}
+			deadline.Report(ctx)
 			empty = 0
 		} else if empty == maxEmptyReads && readErr == nil {
 			readErr = io.ErrNoProgress
@@ -224,13 +228,14 @@ func (s *Store) protectBlob(oid storage.OID, f *os.File) error {
 }
 
 // Drop removes those of a transaction's blobs that were not installed. s may be nil if there are none.
-func (s *Store) Drop(blobs []*Staged) {
+func (s *Store) Drop(ctx context.Context, blobs []*Staged) {
 	for _, b := range blobs {
 		if b.installed {
 			continue
 		}
 		s.removeTempBlob(b.temp)
 		s.releaseBulk(b)
+		deadline.Report(ctx)
 	}
 }
 
@@ -257,6 +262,7 @@ func (s *Store) StageFile(ctx context.Context, u Upload, path string, accept fun
 	}
 	sum, err := s.sumAndSync(ctx, u.OID, temp)
 	if err == nil {
+		deadline.Report(ctx)
 		err = accept(&Staged{temp: temp, sums: sum})
 	}
 	if err != nil {
@@ -288,23 +294,60 @@ type prestagedBlob struct {
 	sums *sums
 }
 
-// Take durably stages blobs that belong to no transaction yet. Stage recognizes their readers.
+// Take durably stages blobs that belong to no transaction yet, several at a time. Stage recognizes their readers.
 func (s *Store) Take(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	for some := range slices.Chunk(blobs, dirsPerSync) {
+		if err := s.makeDirsFor(ctx, some); err != nil {
+			return nil, err
+		}
+	}
 	all := make([]storage.TakenBlob, len(blobs))
-	for i, b := range blobs {
+	failures := s.takers.run(ctx, len(blobs), func(i int) error {
+		b := blobs[i]
 		staged, err := s.linkFile(ctx, b)
 		if err != nil { // for example, on another file system
 			staged, err = s.copyToTemp(ctx, Upload{Op: "take blob", OID: b.OID}, b.Reader())
 		}
-		if err != nil {
-			for _, taken := range all[:i] {
-				taken.Release()
-			}
-			return nil, err
+		if err == nil {
+			all[i] = &prestagedBlob{s, staged.temp, staged.sums}
 		}
-		all[i] = &prestagedBlob{s, staged.temp, staged.sums}
+		return err
+	})
+	if len(failures) == 0 {
+		return all, nil
 	}
-	return all, nil
+	for _, taken := range all {
+		if taken != nil {
+			taken.Release()
+		}
+	}
+	return nil, failures[0]
+}
+
+// dirsPerSync bounds the directories that Take creates while other uploads wait for directory.mkdirLock.
+const dirsPerSync = 256
+
+// makeDirsFor durably creates the directories of the blobs' objects.
+func (s *Store) makeDirsFor(ctx context.Context, blobs []storage.NewBlob) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := s.enter(); err != nil {
+		return err
+	}
+	defer s.calls.Done()
+	oids := make([]storage.OID, len(blobs))
+	for i, b := range blobs {
+		oids[i] = b.OID
+	}
+	_, err := s.dir.makeTemp() // nothing may be created beneath a mount point
+	if err == nil {
+		err = s.dir.makeOIDDirs(ctx, false, oids...)
+	}
+	if err != nil {
+		return s.opts.IOError("stage blob", err)
+	}
+	return nil
 }
 
 // linkFile hard-links the file of b into the staging directory and fsyncs it.
@@ -349,7 +392,7 @@ func (s *Store) link(from, dir string) (string, error) {
 
 // Open implements storage.TakenBlob.
 func (b *prestagedBlob) Open(context.Context) (io.ReadCloser, error) {
-	f, err := os.Open(b.path)
+	f, err := osfile.OpenRegular(b.path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, b.s.opts.IOError("open staged blob", err)
 	}
@@ -400,26 +443,40 @@ func isTemp(name string) bool {
 	return strings.HasPrefix(name, blobTempPrefix) && strings.HasSuffix(name, blobTempSuffix)
 }
 
-// stagingDir creates the directory of oid and returns where its next blob is staged. It recreates
-// tmp, which cleanup jobs remove, unless the blob directory itself is gone.
-func (d *directory) stagingDir(oid storage.OID, deferred bool) (string, error) {
+// makeTemp returns tmp. It recreates it after a cleanup job has removed it, unless the blob directory
+// itself is gone.
+func (d *directory) makeTemp() (fs.FileInfo, error) {
 	temp, err := os.Stat(d.temp())
-	if isMissing(err) {
-		if !d.isPresent() {
-			return "", fmt.Errorf("the blob directory is missing or its disk is not mounted: %w", err)
-		}
-		if err = d.makeDir(d.temp(), 0o777); err == nil {
-			temp, err = os.Stat(d.temp())
-		}
+	if !isMissing(err) {
+		return temp, err
 	}
+	if !d.isPresent() {
+		return nil, fmt.Errorf("the blob directory is missing or its disk is not mounted: %w", err)
+	}
+	if err := d.makeDir(d.temp(), 0o777); err != nil {
+		return nil, err
+	}
+	return os.Stat(d.temp())
+}
+
+// stagingDir creates tmp and the directory of oid, and returns where the object's next blob is staged.
+func (d *directory) stagingDir(oid storage.OID, deferred bool) (string, error) {
+	temp, err := d.makeTemp()
 	if err != nil {
 		return "", err
 	}
-	dir, err := d.makeOIDDir(oid, deferred)
-	if err != nil {
-		return "", err
+	dir := filepath.Join(d.path, d.oidDir(oid))
+	var info fs.FileInfo
+	if !deferred { // Take has usually created it, and another upload may hold mkdirLock during an fsync
+		info, _ = os.Stat(dir)
 	}
-	if info, err := os.Stat(dir); err == nil && !osfile.SameDevice(temp, info) {
+	if info == nil || !d.isDurable(oid) {
+		if err := d.makeOIDDir(oid, deferred); err != nil {
+			return "", err
+		}
+		info, _ = os.Stat(dir) // a pack may have removed it
+	}
+	if info != nil && !osfile.SameDevice(temp, info) {
 		return dir, nil
 	}
 	return d.temp(), nil

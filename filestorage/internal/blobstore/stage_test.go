@@ -43,7 +43,7 @@ func TestBulkBlobThatALaterStoreReplacesIsNotNamed(t *testing.T) {
 	_, err := s.Install(t.Context(), both[1], one, true)
 	check(t, err)
 	s.Finish(both)
-	s.Drop(both)
+	s.Drop(t.Context(), both)
 	wantBlob(t, s, one, "last")
 }
 

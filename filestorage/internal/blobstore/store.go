@@ -66,6 +66,7 @@ type Store struct {
 	readAt  func(*os.File, []byte, int64) (int, error) // replaces the system call in tests; may be nil
 	turns   *turns.Disk
 	buffers buffers
+	takers  helpers // shared by the calls of Take
 	writer  presence.Lock
 
 	weak vfs.Weak[weakChunk]
@@ -96,6 +97,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), turns: opts.Disks.Of(os.Stat(path)), orphans: newFilter(d)}
+	s.takers = newHelpers()
 	s.FindSaved()
 	if d.id == "" && !opts.ReadOnly && storage.MustExist(ctx) {
 		// A mirror recognizes a replaced directory by its id (rule S12).

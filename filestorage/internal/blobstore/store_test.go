@@ -58,8 +58,11 @@ func finish(t testing.TB, s *Store, staged *Staged, name Name, deferred bool) {
 	t.Helper()
 	_, err := s.Install(t.Context(), staged, name, deferred)
 	check(t, err)
+	if !deferred {
+		check(t, s.SyncInstalled(t.Context(), []Name{name}))
+	}
 	s.Finish([]*Staged{staged})
-	s.Drop([]*Staged{staged})
+	s.Drop(t.Context(), []*Staged{staged})
 }
 
 // commit stores a blob and returns its path.
@@ -127,10 +130,10 @@ func TestUncommittedBlobsLeaveNoFiles(t *testing.T) {
 	if err := refuse(); !errors.Is(err, fs.ErrInvalid) {
 		t.Error(err)
 	}
-	s.Drop([]*Staged{stage(t, s, Upload{OID: 2}, "dropped")})
+	s.Drop(t.Context(), []*Staged{stage(t, s, Upload{OID: 2}, "dropped")})
 	_, err := s.Install(t.Context(), stage(t, s, Upload{OID: 3}, "aborted"), Name{3, 1}, false)
 	check(t, err)
-	s.RemoveAborted([]Name{{3, 1}})
+	s.RemoveAborted(t.Context(), []Name{{3, 1}})
 	wantFiles(t, s.Dir())
 
 	stage(t, s, Upload{OID: 4}, "still open")
@@ -156,7 +159,7 @@ func TestTruncatedBlobSurvivesBesideTheSavedLog(t *testing.T) {
 	commit(t, s, Name{1, 2}, "truncated")
 	saved := s.opts.DataFile + ".tr0"
 	check(t, s.Save(t.Context(), saved, []Name{{1, 2}}))
-	s.RemoveTruncated([]Name{{1, 2}})
+	s.RemoveTruncated(t.Context(), []Name{{1, 2}})
 	wantFiles(t, s.Dir(), Name{1, 1})
 	wantFiles(t, saved+savedlog.BlobsSuffix, Name{1, 2})
 }

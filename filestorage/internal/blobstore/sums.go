@@ -123,7 +123,7 @@ func (s *Store) sumFile(ctx context.Context, f *os.File) (*sums, error) {
 
 // sumAndSync combines sumFile and syncBlob, so that the one runs while the other waits for the disk.
 func (s *Store) sumAndSync(ctx context.Context, oid storage.OID, path string) (sum *sums, err error) {
-	f, err := os.Open(path)
+	f, err := osfile.OpenRegular(path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -82,7 +82,7 @@ func TestTableIsSyncedOnlyWhenANameGetsOtherContents(t *testing.T) {
 	s, syncs := openStore(t, t.TempDir()), 0
 	s.dir.table.syncFile = func(*os.File) error { syncs++; return nil }
 	commit(t, s, one, "aborted")
-	s.RemoveAborted([]Name{one})
+	s.RemoveAborted(t.Context(), []Name{one})
 	if commit(t, s, Name{1, 2}, "orphan"); syncs != 0 {
 		t.Errorf("%d fsyncs for ordinary commits", syncs)
 	}
@@ -106,7 +106,7 @@ func TestOnlyRemovedBlobsLoseTheirSums(t *testing.T) {
 	check(t, os.Remove(commit(t, s, byPython, "x")))
 	check(t, s.PruneSums(nil, t.Context().Err))
 	commit(t, s, truncated, "x")
-	s.RemoveTruncated([]Name{truncated})
+	s.RemoveTruncated(t.Context(), []Name{truncated})
 	for _, name := range []Name{one, truncated, byPython} {
 		if got := s.dir.table.get(name); (got != nil) != (name == one) {
 			t.Errorf("%v has the sums %v", name, got)
