@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -158,6 +159,52 @@ func TestUploadDoesNotBlockOtherClients(t *testing.T) {
 			}
 		})
 	}
+}
+
+// More uploads than the server copies at a time wait without the commit lock.
+func TestManyUploadsDoNotBlockOtherClients(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const uploads = 40
+		dir := t.TempDir()
+		opts := filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync}
+		file, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), opts)
+		if err != nil {
+			t.Fatal(err)
+		}
+		slow := storagetest.Faulty(file)
+		srv := serveOnPipes(t, serving(slow))
+		slow.Inject(storagetest.Fault{Call: storagetest.CallTakeBlobs, Kind: storagetest.Hang})
+		var uploaders sync.WaitGroup
+		for i := range uint64(uploads) {
+			c := srv.connect(t)
+			uploaders.Go(func() {
+				c.tpcBegin(1)
+				c.storeBlob(1, 10+i, 0, "record", []byte("large"))
+				c.must("vote", number(1))
+				c.must("tpc_finish", number(1))
+			})
+		}
+		synctest.Wait()
+		if last, err := file.LastTID(t.Context()); last != 0 || err != nil {
+			t.Errorf("an upload was copied under the commit lock: %v, %v", last, err)
+		}
+		srv.connect(t).commit(write{1, 0, "small"})
+		slow.Clear()
+		slow.Release()
+		uploaders.Wait()
+	})
+}
+
+// A mirror's vote follows all its blobs on the connection, and would time out while the server receives them.
+func TestReceivedBlobIsProgressOfTheVote(t *testing.T) {
+	t.Parallel()
+	c := serve(t, serving(newSizedBlobs())).connect(t)
+	c.must(zeowire.Progress)
+	c.tpcBegin(1)
+	c.storeBlob(1, 1, 0, "record", []byte("blob"))
+	c.flush()
+	c.nextAsync(zeowire.Progress)
 }
 
 // A client that shares the blob directory writes its blob there directly. The file becomes the

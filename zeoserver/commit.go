@@ -462,7 +462,11 @@ func (t *txn) release() {
 	if t.entry != nil {
 		st.commits.remove(t.entry)
 	}
-	t.log.close()
+	if state == finishing { // the client is waiting
+		t.log.close(c.finishes.ctx)
+	} else {
+		t.log.close(c.ctx)
+	}
 	st.stats.active.Add(-1)
 	t.mu.Lock()
 	defer t.mu.Unlock()

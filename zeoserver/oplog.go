@@ -181,9 +181,9 @@ func (l *opLog) dropOps() {
 	l.ops, l.file, l.spilled = nil, nil, 0
 }
 
-// close removes the log's files and releases its memory.
-func (l *opLog) close() {
-	l.prestaged.release()
+// close removes the log's files and releases its memory. ctx only gets the progress.
+func (l *opLog) close(ctx context.Context) {
+	l.prestaged.release(ctx)
 	if len(l.blobs) > 0 {
 		_ = l.temp.disks.Remove(l.blobs...) // the storage may have moved them
 	}
@@ -269,7 +269,7 @@ type blobMover interface {
 }
 
 func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) error {
-	if taken := l.prestaged.byIndex[blob]; taken != nil {
+	if taken := l.prestaged[blob]; taken != nil {
 		if r, err := taken.Open(ctx); err == nil {
 			return errors.Join(storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, r), r.Close())
 		}

@@ -31,7 +31,7 @@ type servedStorage struct {
 	health        health.Monitor
 	publisher     *publisher
 	commits       commitQueue
-	prestageSlots chan struct{} // semaphore; see maxPrestaged
+	prestageSlots chan struct{} // semaphore; see maxPrestaging
 	stats         stats
 	readAhead     *readAhead
 	conflicts     conflictStats
@@ -56,7 +56,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 		storage:       s,
 		publisher:     newPublisher(cfg.InvalidationQueueSize),
 		commits:       commitQueue{clock: cfg.Clock, shared: make(map[*conn]*queueEntry)},
-		prestageSlots: make(chan struct{}, maxPrestaged),
+		prestageSlots: make(chan struct{}, maxPrestaging),
 	}
 	st.readAhead = new(readAhead)
 	st.publisher.onPublish = st.readAhead.published

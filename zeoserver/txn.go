@@ -273,7 +273,7 @@ func (t *txn) reject(err error) {
 		return
 	}
 	t.rejection = err
-	t.log.close()
+	t.log.close(t.c.ctx)
 	t.c.logger().Warn("transaction rejected", "storage", t.c.store.name, "err", err)
 }
 
