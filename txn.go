@@ -365,6 +365,9 @@ func (l *opLog) replay(ctx context.Context, s *session, d guard.Direct, meta Met
 		if err != nil {
 			return err
 		}
+		if o.blob != nil { // the backend may not report its own progress
+			deadline.Report(ctx)
+		}
 	}
 	return nil
 }

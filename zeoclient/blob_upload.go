@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -132,6 +133,7 @@ func (b *earlyUpload) send(ctx context.Context) error {
 			if err := b.c.wait(ctx, sent[0]); err != nil {
 				return err
 			}
+			deadline.Report(ctx)
 			sent = sent[1:]
 			continue
 		}
@@ -294,6 +296,7 @@ func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 			}); err != nil {
 				return err
 			}
+			deadline.Report(ctx) // the queue is limited, so this ends if the server does not read
 		}
 		if err == io.EOF {
 			return nil

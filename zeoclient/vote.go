@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -132,6 +133,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if !previous.knowsTID() {
 		query = t.queryLastAfter(voted)
 	}
+	voted.follow(ctx) // the server reports the blobs that it receives
 	if err := t.sendAll(ctx, voted, query); err != nil {
 		return storage.Vote{}, err
 	}
@@ -267,6 +269,7 @@ func (t *txn) sendAll(ctx context.Context, voted *call, last *lastTIDQuery) erro
 	}, calls...)
 	for err == nil && next < len(t.ops) {
 		err = t.c.send(ctx, func(w *zeowire.Writer) error { return encodeAll(w, write, end) })
+		deadline.Report(ctx) // the queue is limited, so this ends if the server does not read
 	}
 	if err != nil || len(blobs) == 0 {
 		return err
@@ -539,6 +542,7 @@ func (t *txn) prepare(ctx context.Context) error {
 			if err := answer(); err != nil {
 				return err
 			}
+			deadline.Report(ctx)
 		}
 		waiting = waiting[:0]
 		return nil
