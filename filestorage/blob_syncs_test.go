@@ -142,7 +142,7 @@ func TestVoteDoesNotWaitForTheDirectoriesOfAnotherUpload(t *testing.T) {
 	})
 }
 
-// Without rule N1: A transaction with many blobs times out on a healthy disk.
+// A healthy backend would otherwise leave its mirror (rule N1).
 func TestManyBlobsDoNotTimeOutOnASlowDisk(t *testing.T) {
 	const many = 150
 	storeAll := func(ctx context.Context, t *testing.T, s *filestorage.Storage, meta storage.Meta) error {
