@@ -157,10 +157,16 @@ func (c *blobCopies) release() {
 			if counted {
 				defer s.releases.Release(1)
 			}
+			s.releaseSlots <- struct{}{}
+			defer func() { <-s.releaseSlots }()
 			taken.In(d).Release()
 		})
 	}
 }
+
+// maxReleasing limits the copies that a session discards at a time. Each occupies a thread while it waits for the
+// disk, and the runtime ends a process that has 10,000 threads.
+const maxReleasing = 16
 
 // allReleases is the capacity of session.releases.
 const allReleases = math.MaxInt64
