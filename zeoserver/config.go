@@ -89,11 +89,11 @@ type Config struct {
 	// the client is disconnected. The default is 2 minutes.
 	WriteTimeout time.Duration
 	// MemoryBytes limits the memory used by all clients together for partially
-	// received messages, transactions that have not voted yet, downloads of
-	// blobs, loads, and unread replies. Above the limit, clients wait or spill
-	// to files, and those that read nothing are disconnected. One incoming
-	// message and one download at a time may exceed the limit, and so may two
-	// loaded records of each connection. The default is 1 GiB.
+	// received messages, transactions that have not voted yet, loads, and
+	// unread replies. Above the limit, clients wait or spill to files, and
+	// those that read nothing are disconnected. One incoming message at a time
+	// may exceed the limit, and so may two loaded records of each connection.
+	// The default is 1 GiB.
 	MemoryBytes int64
 	// TempDir holds large transactions and uploaded blobs. The default is
 	// [os.TempDir].

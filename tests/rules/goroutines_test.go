@@ -204,6 +204,7 @@ func starters() []string {
 		"zeoserver/gateways_receipts.go AwaitReceipts",                      // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
 		"filestorage/internal/blobstore/bulk.go acquire",                    // Close waits
+		"filestorage/internal/blobstore/concurrent.go run",                  // waits itself
 		"filestorage/internal/blobstore/deferred.go syncDeferred",           // waits itself
 		"internal/mirror/logcopy/replace_blobs.go ReplaceBlobs",             // waits itself
 		"filestorage/internal/blobstore/files.go Add",                       // Flush waits
