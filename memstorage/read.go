@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -118,7 +119,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 // History implements [storage.Historian].
 func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	h := s.handle()
-	if err := checkLimit("history", limit); err != nil {
+	if err := argcheck.HistoryLimit(limit); err != nil {
 		return nil, err
 	}
 	if err := h.rlock(ctx); err != nil {

@@ -107,7 +107,8 @@ type BlobPlace struct {
 // Historian is a storage that lists an object's revisions.
 type Historian interface {
 	// History returns at most limit transactions that wrote oid, newest first. It returns a
-	// [*NotFoundError] for an unknown oid. (ZODB: history.)
+	// [*NotFoundError] for an unknown oid. limit must be positive; math.MaxInt lists all
+	// revisions. (ZODB: history.)
 	History(ctx context.Context, oid OID, limit int) ([]TxnInfo, error)
 }
 

@@ -13,6 +13,10 @@ import (
 // ErrClosed is returned by every method of a closed storage or mirror.
 var ErrClosed = errors.New("raidstorage: storage is closed")
 
+// ErrNotFound matches every [*NotFoundError] in [errors.Is]. A storage must return a NotFoundError,
+// not ErrNotFound itself.
+var ErrNotFound = errors.New("raidstorage: not found")
+
 // Class is a category of errors that determines how a caller handles them. See [Classify].
 type Class int
 
@@ -53,7 +57,8 @@ func Classify(err error) Class {
 
 // Answers: valid results that follow from the stored data.
 
-// NotFoundError reports that an object or revision does not exist. (ZODB: POSKeyError.)
+// NotFoundError reports that an object or revision does not exist. It matches [ErrNotFound].
+// (ZODB: POSKeyError.)
 type NotFoundError struct {
 	OID    OID
 	Serial TID // the exact revision requested, or 0 if the request was for the latest before a tid
@@ -71,6 +76,9 @@ func (e *NotFoundError) Error() string {
 	}
 	return fmt.Sprintf("object %v does not exist", e.OID)
 }
+
+// Is reports whether target is [ErrNotFound].
+func (e *NotFoundError) Is(target error) bool { return target == ErrNotFound }
 
 // ConflictError reports that an object has changed since the caller read it.
 type ConflictError struct {

@@ -70,8 +70,8 @@ func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
 // the tid of a transaction; see [TIDFromTime].
 //
 // ViewAt does not run fn if tid is later than [Storage.LastTID], because that state can still change.
-// It then returns an [*InvalidError]. If a pack has already passed tid, it returns an error that wraps
-// a [*ReadConflictError].
+// It then returns an [*InvalidError]; use View for the present time. If a pack has already passed tid,
+// it returns an error that wraps a [*ReadConflictError].
 func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
 	tx := &Tx{ctx: ctx, s: s}
 	if err := tx.begin(); err != nil {
@@ -79,7 +79,8 @@ func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
 	}
 	last := tx.tid
 	if tid > last {
-		return &InvalidError{Op: "view", Reason: fmt.Sprintf("tid %v is in the future: the last transaction of %s is %v", tid, s.Name(), last)}
+		return &InvalidError{Op: "view", Reason: fmt.Sprintf(
+			"tid %v is in the future: the last transaction of %s is %v; use View to read the current state", tid, s.Name(), last)}
 	}
 	tx.tid = tid
 	if err := tx.checkLog(0, last); err != nil {

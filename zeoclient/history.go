@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -120,6 +121,9 @@ func decodeUndoID(v zeowire.Value) (storage.TID, bool) {
 
 // History implements [storage.Historian].
 func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
+	if err := argcheck.HistoryLimit(limit); err != nil {
+		return nil, err
+	}
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -129,7 +133,6 @@ func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]st
 }
 
 func (c *conn) history(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
-	limit = max(limit, 0)
 	infos, err := request(ctx, c, zeowire.History, func(v zeowire.Value) ([]storage.TxnInfo, error) {
 		return c.decodeTxnInfos(v, "tid", zeowire.Value.TID)
 	}, zeowire.OID(oid), zeowire.Int(int64(limit)))

@@ -109,7 +109,10 @@ func (c *conn) listHistory(held *memoryShare, oid storage.OID, limit int64) (lat
 	if err != nil {
 		return latestReply{}, err
 	}
-	infos, err := c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) { return h.History(c.scans.ctx, oid, n) })
+	infos, err := c.srv.memory.listWithin(held, limit, func(n int) ([]storage.TxnInfo, error) {
+		infos, err := h.History(c.scans.ctx, oid, max(n, 1)) // a ZEO client may ask for none, which a storage refuses
+		return infos[:min(len(infos), n)], err
+	})
 	items := make([]zeowire.Value, 0, len(infos))
 	var serial storage.TID
 	for _, i := range infos {

@@ -1,0 +1,34 @@
+// Package argcheck refuses the arguments with which a call of a storage would succeed and do nothing.
+// A caller that passes them has forgotten a field, or has taken 0 for "no limit".
+//
+// Its tests are in tests/mirrortests/arguments_test.go.
+package argcheck
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// HistoryLimit returns a [*storage.InvalidError] unless limit is positive.
+func HistoryLimit(limit int) error {
+	if limit > 0 {
+		return nil
+	}
+	return &storage.InvalidError{Op: "history", Reason: fmt.Sprintf("limit %d is not positive; math.MaxInt lists all revisions", limit)}
+}
+
+// PackTime returns a [*storage.InvalidError] if opts has no pack time. It accepts 0 as the last tid of an empty
+// storage. It also accepts the packs to time 0 with which a mirror (Decided) and its schedule (NoWait) delete
+// the files of the previous pack.
+func PackTime(ctx context.Context, s storage.Storage, opts storage.PackOptions) error {
+	if opts.Through != 0 || opts.Decided || opts.NoWait {
+		return nil
+	}
+	last, err := s.LastTID(ctx)
+	if err != nil || last == 0 {
+		return err
+	}
+	return &storage.InvalidError{Op: "pack", Reason: "PackOptions.Through is not set; use TIDFromTime for a time, or MaxTID to remove all history"}
+}
