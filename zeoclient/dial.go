@@ -27,6 +27,7 @@ type serverInfo struct {
 	intactRecords                         bool // see [zeowire.IntactRecords]
 	headersOnly                           bool // see [zeowire.HeadersOnly]
 	exactUndoLog                          bool // see [zeowire.ExactUndoLog]
+	packWithoutGC                         bool // see [zeowire.PackWithoutGC]
 	historical                            bool // the storage is a view of an earlier state
 	search                                bool // see [zeowire.SearchStart]
 	progress                              bool // see [zeowire.Progress]
@@ -230,7 +231,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
 		info.readAhead, info.blobFlags, info.search = offersReadAhead(v), yes(zeowire.BlobFlags), yes(zeowire.SearchStart)
 		info.progress, info.intactRecords, info.headersOnly = yes(zeowire.Progress), yes(zeowire.IntactRecords), yes(zeowire.HeadersOnly)
-		info.exactUndoLog = yes(zeowire.ExactUndoLog)
+		info.exactUndoLog, info.packWithoutGC = yes(zeowire.ExactUndoLog), yes(zeowire.PackWithoutGC)
 		info.holdsPython2, info.asPython2 = yes(zeowire.HoldsPython2), c.encoding == zeowire.Pickle2
 		// A view is named NAME@TIME. Unlike a database of such a name, it cannot list its objects.
 		named, _ := v.Get("name")

@@ -20,7 +20,7 @@
 //     pickled again when read back, and an empty dict is returned as no
 //     extension.
 //   - Pack collects garbage always or never, depending on the server's
-//     configuration.
+//     configuration and on [Options.NoPackGC].
 //   - Records with blobs are restored by storing them.
 //   - The Python server omits deleted and restored objects from invalidations.
 //     A client with a cache or a subscriber therefore reads the transactions of

@@ -74,11 +74,11 @@ type Options struct {
 	// preceding finish on the same connection. Cluster hosts do so for the files
 	// that they export; the Python ZEO server does not.
 	Overlap bool
-	// NoPackGC declares that the server packs this storage without garbage
-	// collection (pack-gc false), which the protocol does not reveal. It lets
-	// [Storage.Pack] accept a pack that only removes old revisions. A mirror
-	// refuses a pack with GC if a full backend has this option, and another
-	// backend that is not a spare lacks it.
+	// NoPackGC makes [Storage.Pack] remove only old revisions, with or without
+	// GC in its options. Python's server, and this module's up to release 0.10,
+	// must have pack-gc false, because a client can neither request nor check
+	// that. A mirror refuses a pack with GC if a full backend has this option,
+	// and another backend that is not a spare lacks it.
 	NoPackGC bool
 	// Label, if set, identifies the client in the server's log.
 	Label string

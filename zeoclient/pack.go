@@ -7,15 +7,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Pack implements [storage.Packer] by running the server's own pack.
-// Garbage collection is a server setting that a client cannot control. Pack
-// therefore returns a [*storage.UnsupportedError] if opts.GC is false,
-// because the server would collect garbage anyway, unless [Options.NoPackGC] is
-// set. It returns the same error if opts.Decided is set.
+// In the ZEO protocol, garbage collection is a server setting. Pack therefore
+// returns a [*storage.UnsupportedError] if opts.GC is false, because the server
+// would collect garbage anyway, unless [Options.NoPackGC] is set. It returns the
+// same error if opts.Decided is set.
 //
 // The server takes a time, which is slightly less precise than a tid.
 // Transactions up to half a microsecond after opts.Through may be treated as
@@ -25,21 +26,28 @@ import (
 // Pack blocks until the server has finished or ctx is done. Canceling ctx does
 // not stop the pack on the server.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
+	if err := argcheck.PackTime(ctx, s, opts); err != nil {
+		return err
+	}
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
+	method, args := zeowire.Pack, []zeowire.Value{zeowire.Float(packTime(opts.Through)), zeowire.Bool(true)}
+	relaysNoGC := s.opts.tap != nil && !opts.GC // a gateway, whose own client has NoPackGC
 	switch {
 	case opts.Decided:
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: "GarbageFinder"}
+	case c.info.packWithoutGC && (s.opts.NoPackGC || relaysNoGC):
+		method, args = zeowire.PackWithoutGC, args[:1]
 	case !opts.GC && !s.opts.NoPackGC:
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
 	}
-	k := c.newCall(zeowire.Pack, nil)
+	k := c.newCall(method, nil)
 	k.onReply = func(error) { s.cache.clear() }
 	k.persistent = true // even a late reply must clear the cache
-	if err := c.start(ctx, k, zeowire.Float(packTime(opts.Through)), zeowire.Bool(true)); err != nil {
+	if err := c.start(ctx, k, args...); err != nil {
 		return err
 	}
 	err = c.mapError(k.name, c.waitLong(ctx, k))

@@ -49,6 +49,10 @@ type Config struct {
 	// RefuseReadOnlyPack rejects packs from read-only clients, which the Python
 	// ZEO server allows.
 	RefuseReadOnlyPack bool
+	// NoPackGC makes the packs of all clients remove only old revisions, like
+	// pack-gc false. Set it unless ZODB pickles refer to every object in use.
+	// Otherwise a client such as zeopack removes the other objects as garbage.
+	NoPackGC bool
 	// AllowPython2 lets Python 3 clients open databases written by Python 2,
 	// although they misread the strings in such records.
 	AllowPython2 bool

@@ -74,6 +74,7 @@ func methodTable() map[string]method {
 		zeowire.TPCFinish:          {1, 1, main, writes, (*conn).tpcFinish},
 		zeowire.TPCAbort:           {1, 1, main, writes, (*conn).tpcAbort},
 		zeowire.Pack:               {1, 2, main, writes, (*conn).pack},
+		zeowire.PackWithoutGC:      {1, 1, main, writes, (*conn).pack},
 
 		readahead.AttachLoads: {1, 1, fresh5, attaches, (*conn).attachLoads},
 		readahead.LoadAhead:   {5, 5, always5, reads, (*conn).loadAhead},

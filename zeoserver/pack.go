@@ -11,9 +11,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// pack packs the storage to a time, with garbage collection like Python's FileStorage. Read-only
-// clients may pack too, unless the configuration forbids it. The client chooses whether the reply
-// waits for the pack; its other calls continue either way.
+// pack packs the storage to a time, with garbage collection like Python's FileStorage. It also serves
+// [zeowire.PackWithoutGC]. Read-only clients may pack too, unless the configuration forbids it. The client
+// chooses whether the reply waits for the pack; its other calls continue either way.
 func (c *conn) pack(k call, args *arguments) error {
 	seconds, ok := args.at(0).Float()
 	if !ok {
@@ -27,7 +27,7 @@ func (c *conn) pack(k call, args *arguments) error {
 		return args.err
 	}
 	if c.readOnly && c.srv.cfg.RefuseReadOnlyPack {
-		c.auditRefusal(k.method, c.store.name, "read-only-pack is off")
+		c.auditRefusal(zeowire.Pack, c.store.name, "read-only-pack is off")
 		return zeowire.ReadOnlyError()
 	}
 	who := c.caller(c.origin())
@@ -35,9 +35,9 @@ func (c *conn) pack(k call, args *arguments) error {
 		through, err := c.srv.packTime(c.store, timeOf(seconds))
 		switch {
 		case err != nil:
-			c.auditRefusal(k.method, c.store.name, err.Error())
+			c.auditRefusal(zeowire.Pack, c.store.name, err.Error())
 		case wait:
-			err = c.srv.pack(c.store, through, who)
+			err = c.srv.pack(c.store, storage.PackOptions{Through: through, GC: k.method == zeowire.Pack}, who)
 		default:
 			err = c.startPack(through, seconds, who)
 		}
@@ -101,17 +101,19 @@ func timeOf(seconds float64) time.Time {
 
 // pack packs a storage and sends the new size to its clients. It continues if the client
 // disconnects, and is canceled when the server stops.
-func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err error) {
+func (s *Server) pack(st *servedStorage, opts storage.PackOptions, who caller) (err error) {
+	opts.GC = opts.GC && !s.cfg.NoPackGC
+	through := opts.Through
 	args := packAttrs(through)
 	s.audit(who, zeowire.Pack, st.name, "started", args...) // the server may not outlive the pack
 	defer func() { s.auditEnd(who, zeowire.Pack, st.name, "failed", err, args...) }()
 	p, err := storage.Can[storage.Packer](st.storage)
-	if err != nil {
+	if err != nil || through == 0 { // a time before 1900 removes nothing, and a storage would take it for a missing one
 		return err
 	}
 	// Log filters match these two messages, which are older than the audit trail.
 	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
-	if err := p.Pack(gatewayproto.WithCaller(st.life.ctx, who.Caller), storage.PackOptions{Through: through, GC: true}); err != nil {
+	if err := p.Pack(gatewayproto.WithCaller(st.life.ctx, who.Caller), opts); err != nil {
 		return err
 	}
 	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
@@ -159,7 +161,7 @@ func (s *Server) packInBackground(st *servedStorage, through storage.TID, who ca
 			defer s.mu.Unlock()
 			s.packs--
 		}()
-		if err := s.pack(st, through, who); err != nil {
+		if err := s.pack(st, storage.PackOptions{Through: through, GC: true}, who); err != nil {
 			s.cfg.Logger.Error("pack failed", "storage", st.name, "err", err)
 		}
 	})

@@ -2,6 +2,7 @@ package zeoserver_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -120,5 +121,48 @@ func TestClientsGetTheSizeAfterTheMirrorsOwnPack(t *testing.T) {
 	want := zeowire.Tuple(zeowire.Dict(zeowire.Entry("length", number(1)), zeowire.Entry("size", number(bytes))))
 	if got := c.nextAsync(zeowire.Info).Args; err != nil || !got.Equal(want) {
 		t.Errorf("the client got %v, want %v (%v)", got, want, err)
+	}
+}
+
+func TestNoPackGCOnEitherSideKeepsUnreferencedObjects(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ server, client, gc bool }{
+		"server":          {server: true, gc: true},
+		"client":          {client: true},
+		"client, with GC": {client: true, gc: true},
+		"neither":         {gc: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := memstorage.New("memory")
+			old := storagetest.Commit(t, s, map[storage.OID]string{0: storagetest.Pickled("old"), 1: storagetest.Pickled("unreferenced")})
+			storagetest.Commit(t, s, map[storage.OID]string{0: storagetest.Pickled("new")})
+			srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, NoPackGC: c.server})
+			client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{srv.addr}, NoPackGC: c.client})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer client.Close()
+			if err := client.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: c.gc}); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := storage.LoadSerial(t.Context(), s, 0, old); !errors.Is(err, storage.ErrNotFound) {
+				t.Errorf("loading the old revision returned %v", err)
+			}
+			if _, err := storage.Load(t.Context(), s, 1); (err == nil) != (c.server || c.client) {
+				t.Errorf("loading the unreferenced object returned %v", err)
+			}
+		})
+	}
+}
+
+// Python's server accepts both calls, and a storage neither.
+func TestClientMayAskForAnEmptyPackOrHistory(t *testing.T) {
+	t.Parallel()
+	srv, _ := serveRevisions(t, 0)
+	c := srv.connect(t)
+	c.must("pack", zeowire.Float(-1e10), zeowire.Bool(true))
+	if items, _ := c.must("history", zeowire.OID(0), zeowire.Int(0)).Items(); len(items) != 0 {
+		t.Errorf("the history has %d entries", len(items))
 	}
 }

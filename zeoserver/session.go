@@ -140,7 +140,8 @@ func (c *conn) getInfo(k call, args *arguments) error {
 			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)), c.addressesEntry(),
 				zeowire.Entry(zeowire.SearchStart, zeowire.Bool(true)), zeowire.Entry(zeowire.Progress, zeowire.Bool(true)),
 				zeowire.Entry(zeowire.IntactRecords, zeowire.Bool(true)), zeowire.Entry(zeowire.HeadersOnly, zeowire.Bool(true)),
-				zeowire.Entry(zeowire.ExactUndoLog, zeowire.Bool(true)), zeowire.Entry(zeowire.RefusesWriters, zeowire.Bool(true)))
+				zeowire.Entry(zeowire.ExactUndoLog, zeowire.Bool(true)), zeowire.Entry(zeowire.RefusesWriters, zeowire.Bool(true)),
+				zeowire.Entry(zeowire.PackWithoutGC, zeowire.Bool(true)))
 		}
 		return zeowire.Dict(info...), nil
 	}

@@ -77,11 +77,10 @@ func TestGarbageCollectionDoesNotCallOpaqueRecordsDamaged(t *testing.T) {
 	}
 }
 
-// serverWithoutGC returns the backend of a ZEO server that collects no garbage, and a function that stops the server.
+// serverWithoutGC returns a backend with NoPackGC, whose ZEO server lacks that setting, and a function that stops the server.
 func serverWithoutGC(t *testing.T, name string) (_ storage.Backend, stop func()) {
 	t.Helper()
 	remote := memstorage.New(name)
-	remote.References = func([]byte) ([]storage.OID, error) { return []storage.OID{0, 1}, nil } // the tests have no other objects
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": remote}, TempDir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
@@ -177,6 +176,8 @@ func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
 	if data, err := storage.LoadSerial(t.Context(), m, 0, old); err == nil {
 		t.Errorf("a backend still has the revision %q", data)
 	}
+	mirrorfixture.WantData(t, m, 1, "other")
+	wantSame(t, "condition", m.Status().Condition, raidstorage.Optimal)
 }
 
 func openMirrorOf(t *testing.T, backends ...storage.Backend) *raidstorage.Mirror {

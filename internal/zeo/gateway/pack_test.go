@@ -56,3 +56,22 @@ func TestClientsOfAnyGatewayGetTheSizeAfterTheLeadersOwnPack(t *testing.T) {
 		s.await("the new size", func() bool { return c.size.Load() == want })
 	}
 }
+
+func TestPackWithoutGCKeepsGarbageThroughAnyGateway(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	for i, c := range []*client{s.client(s.hosts[0]), s.client(s.hosts[1]), s.client(s.startProxy("proxy"))} {
+		s.check(c.sync())
+		old := s.commit(c, 0, storagetest.Pickled("old"))
+		s.commit(c, 1, storagetest.Pickled("unreferenced"))
+		s.commit(c, 0, storagetest.Pickled("new"))
+		_, err := c.call(zeowire.PackWithoutGC, zeowire.Float(float64(time.Now().Add(time.Minute).Unix())))
+		s.check(err)
+		if _, err := storage.LoadSerial(t.Context(), s.mirror(), 0, old); err == nil {
+			t.Errorf("client %d: the old revision is left", i)
+		}
+		if _, err := storage.Load(t.Context(), s.mirror(), 1); err != nil {
+			t.Errorf("client %d: %v", i, err)
+		}
+	}
+}

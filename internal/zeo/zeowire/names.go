@@ -91,6 +91,10 @@ const ExactUndoLog = "raidstorage_exact_undo_log"
 // read-only for all clients, whatever their certificates allow.
 const RefusesWriters = "raidstorage_refuses_writers"
 
+// PackWithoutGC is offered like [ExactUndoLog]. It takes a pack time, and is like a pack that the client waits
+// for, but never collects garbage.
+const PackWithoutGC = "raidstorage_pack_without_gc"
+
 // SearchStart is a method of package zeoserver, which offers it under the same key in the reply to
 // get_info. It takes the bounds of iterator_start and the user and text of a txnsearch.Filter, and
 // returns the id of an iterator. For that, iterator_next returns None at the end, and otherwise the
