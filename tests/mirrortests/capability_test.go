@@ -64,6 +64,22 @@ func TestLostCapabilitiesAreLogged(t *testing.T) {
 	}
 }
 
+func TestStatusNamesTheBackendThatTakesHistoryAndPacksAway(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := openMirrorOf(t, memstorage.Backend("a"), memstorage.Backend("b"))
+		wantSame(t, "add", m.Add(t.Context(), plainBackend("plain")), nil)
+		wantSame(t, "resync", m.WaitForBackend(t.Context(), "plain", raidstorage.StateInSync), nil)
+		const want = "backend plain: the mirror lacks history (Historian) and packs (Packer), because this backend does"
+		if w := m.Status().Warnings; len(w) != 1 || w[0].Kind != "capabilities-lost" || w[0].String() != want {
+			t.Errorf("the warnings are %v", w)
+		}
+		wantSame(t, "disable", m.Disable(t.Context(), "plain", "test"), nil)
+		wantSame(t, "warnings without the backend", len(m.Status().Warnings), 0)
+		wantSame(t, "warnings if no backend has more", len(openMirrorOf(t, plainBackend("a"), plainBackend("b")).Status().Warnings), 0)
+	})
+}
+
 // featureless is a storage without blobs, undo and packs.
 type featureless struct{ storage.Forwarder }
 
