@@ -72,6 +72,11 @@ const (
 // asynchronous reports whether the timing of the call is outside a test's control.
 func (c Call) asynchronous() bool { return c == CallNotify || c == CallCheck || c == CallRoom }
 
+// readsData reports whether the call returns the data of records or blobs.
+func (c Call) readsData() bool {
+	return c == CallLoad || c == CallOpenBlob || c == CallIterate || c == CallNext || c == CallCurrentRecords
+}
+
 // Kind selects the effect of a [Fault] on the calls that it hits.
 type Kind int
 
@@ -93,7 +98,9 @@ const (
 	LoseReply
 	// Corrupt falsifies the result. It flips a bit of the data (load, openblob,
 	// iterate, next, currentrecords) or adds 1 to the tid (lasttid, finish, and
-	// the Last of a vote). For other calls it acts like Fail.
+	// the Last of a vote). For other calls it acts like Fail. A backend of a test
+	// [Mirror] never returns flipped data: like a file, whose checksums find the
+	// damage, it returns a [*storage.CorruptError].
 	Corrupt
 	// Disconnect triggers [FaultyStorage.CutOff] at this call, which does not
 	// reach the storage.

@@ -28,6 +28,8 @@ type FaultyStorage struct {
 // injector holds the faults and the history of a [FaultyStorage]. All storages that a test [Mirror]
 // opens for one backend share it.
 type injector struct {
+	detectsDamage bool // corrupted data is reported, as by the checksums of a file; immutable
+
 	mu       sync.Mutex // guards the fields below; never held across a call of inner, a hook or a wait
 	faults   []*activeFault
 	fired    int
@@ -269,6 +271,8 @@ func (c *call) before(ctx context.Context, canCorrupt bool) error {
 	switch k := c.kind(); {
 	case k == Fail, k == Corrupt && !canCorrupt:
 		return c.err
+	case k == Corrupt && c.f.detectsDamage && c.record.Call.readsData():
+		return fmt.Errorf("%w: %w", &storage.CorruptError{Storage: c.f.Name(), Offset: -1, Reason: "checksum mismatch"}, c.err)
 	case k == Disconnect:
 		c.f.CutOff()
 		return c.err

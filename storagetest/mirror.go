@@ -39,6 +39,7 @@ func NewMirror(t testing.TB, names ...string) *Mirror {
 	for _, name := range names {
 		db := memstorage.New(name)
 		f := Faulty(db)
+		f.detectsDamage = true
 		m.backends[name] = f
 		open := func(context.Context) (storage.Storage, error) { return f.reopen(db.Another(name)) }
 		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: open})

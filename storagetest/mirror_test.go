@@ -3,6 +3,7 @@ package storagetest_test
 import (
 	"context"
 	"errors"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -92,4 +93,64 @@ func TestWaitErrorsDescribeTheState(t *testing.T) {
 			t.Errorf("waiting for a mirror that closes returned %v", err)
 		}
 	})
+}
+
+func TestMirrorNeverReturnsCorruptedData(t *testing.T) {
+	t.Parallel()
+	for call, read := range map[storagetest.Call]func(context.Context, *storagetest.Mirror) (string, error){
+		storagetest.CallLoad: func(ctx context.Context, m *storagetest.Mirror) (string, error) {
+			rev, err := storage.Load(ctx, m, 1)
+			return string(rev.Data), err
+		},
+		storagetest.CallOpenBlob: func(ctx context.Context, m *storagetest.Mirror) (string, error) {
+			blob, err := m.OpenBlob(ctx, 1, m.Status().LastTID)
+			if err != nil {
+				return "", err
+			}
+			data, err := io.ReadAll(blob)
+			return string(data), errors.Join(err, blob.Close())
+		},
+		storagetest.CallIterate: firstLogged,
+		storagetest.CallNext:    firstLogged,
+		storagetest.CallCurrentRecords: func(ctx context.Context, m *storagetest.Mirror) (string, error) {
+			for r, err := range m.CurrentRecords(ctx, 0) {
+				return string(r.Data), err
+			}
+			return "", nil
+		},
+	} {
+		t.Run(string(call), func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+				defer cancel()
+				m := storagetest.NewMirror(t, "a", "b")
+				put := func(tx *storage.Tx) error { return tx.PutBlob(1, []byte("data"), strings.NewReader("data"), 4) }
+				if _, err := storage.Transact(ctx, m, storage.Meta{}, put); err != nil {
+					t.Fatal(err)
+				}
+				m.Backend("a").Inject(storagetest.Fault{Call: call, Kind: storagetest.Corrupt})
+				for range 4 {
+					if data, err := read(ctx, m); data != "data" || err != nil {
+						t.Errorf("read %q, %v", data, err)
+					}
+				}
+				if m.Backend("a").Fired() == 0 {
+					t.Error("no read has met the fault")
+				}
+				m.Heal("a")
+				if err := m.WaitFor(ctx, raidstorage.Optimal); err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
+}
+
+func firstLogged(ctx context.Context, m *storagetest.Mirror) (string, error) {
+	log, err := storagetest.Log(ctx, m)
+	if err != nil {
+		return "", err
+	}
+	return log[0].Records[0].Data, nil
 }
