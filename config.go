@@ -33,8 +33,9 @@ type Config struct {
 
 	// StartQuorum is the minimum number of in-sync backends with which the mirror continues
 	// when others fail outside a commit: at startup, during reads, or after an unknown
-	// outcome. With fewer, the mirror serves nothing. The default is WriteQuorum. A value of
-	// 1 favors read availability over redundancy.
+	// outcome. With fewer, Open fails. A mirror that is already open refuses commits, and
+	// serves reads from the remaining backends, which have every acknowledged transaction.
+	// The default is WriteQuorum. A value of 1 favors read availability over redundancy.
 	StartQuorum int
 
 	// CountStale makes stale backends that are reachable count toward StartQuorum. If
