@@ -3,8 +3,7 @@ package admin
 import (
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
+	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -47,30 +46,11 @@ func (s *Server) backups(mirror string) []Backup {
 	return s.cfg.Backups(mirror)
 }
 
-func backupMetrics() []metric[Backup] {
-	def := func(kind prometheus.ValueType, name, help string, value func(Backup) (float64, bool)) metric[Backup] {
-		return metric[Backup]{prometheus.NewDesc("zeoraid_backup_"+name, help, []string{"mirror", "backup"}, nil), kind, value}
-	}
-	const gauge = prometheus.GaugeValue
-	return []metric[Backup]{
-		def(gauge, "failing", "1 while the archiver cannot open, write or read.", func(b Backup) (float64, bool) {
-			return boolValue(b.State == BackupFailing), true
-		}),
-		def(gauge, "lag_seconds", "Time for which the oldest commit that is not archived has been waiting; 0 if there is none.", func(b Backup) (float64, bool) {
-			return b.Lag.Seconds(), true
-		}),
-		def(gauge, "restorable_from_timestamp_seconds", "Unix time of the first transaction in the restorable range; absent if there is none.", func(b Backup) (float64, bool) {
-			return unixSeconds(b.RestorableFrom.time()), b.RestorableFrom != 0
-		}),
-		def(gauge, "restorable_through_timestamp_seconds", "Unix time of the last transaction in the restorable range; absent if there is none.", func(b Backup) (float64, bool) {
-			return unixSeconds(b.RestorableThrough.time()), b.RestorableThrough != 0
-		}),
-		def(gauge, "verified_timestamp_seconds", "Unix time of the last verified restore; absent if there was none.", func(b Backup) (float64, bool) {
-			return unixSeconds(b.Verified), !b.Verified.IsZero()
-		}),
-		def(prometheus.CounterValue, "uploaded_bytes_total", "Bytes written to the archive.", func(b Backup) (float64, bool) {
-			return float64(b.UploadedBytes), true
-		}),
+// measured returns what the metrics show of b.
+func (b Backup) measured() promstatus.Backup {
+	return promstatus.Backup{
+		Name: b.Name, Failing: b.State == BackupFailing, Lag: b.Lag, Verified: b.Verified, UploadedBytes: b.UploadedBytes,
+		RestorableFrom: storage.TID(b.RestorableFrom), RestorableThrough: storage.TID(b.RestorableThrough),
 	}
 }
 

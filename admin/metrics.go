@@ -2,20 +2,16 @@ package admin
 
 import (
 	"net/http"
-	"strconv"
 	"time"
-	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
-	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
 	"github.com/zeoraid/raidstorage/monitor"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // registerMetrics fills the Server's own registry.
@@ -36,63 +32,39 @@ func (s *Server) metrics() http.Handler {
 	return promhttp.HandlerFor(s.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 }
 
-// metric derives one value from a T. The metric is absent while ok is false.
-type metric[T any] struct {
-	desc  *prometheus.Desc
-	kind  prometheus.ValueType
-	value func(T) (v float64, ok bool)
-}
+// metric is a row of the tables of metrics that only a server has.
+type metric[T any] promstatus.Metric[T]
 
 func describe[T any](ch chan<- *prometheus.Desc, metrics []metric[T]) {
 	for _, m := range metrics {
-		ch <- m.desc
+		ch <- m.Desc
 	}
 }
 
 func collect[T any](ch chan<- prometheus.Metric, metrics []metric[T], from T, labels ...string) {
 	for _, m := range metrics {
-		if v, ok := m.value(from); ok {
-			ch <- prometheus.MustNewConstMetric(m.desc, m.kind, v, labels...)
-		}
+		promstatus.Metric[T](m).Collect(ch, from, labels...)
 	}
 }
 
 // collector derives the metrics from the status at the time of a scrape, so that the two agree. It
 // is immutable.
 type collector struct {
-	s         *Server
-	condition *prometheus.Desc
-	state     *prometheus.Desc
-	role      *prometheus.Desc
-	warning   *prometheus.Desc
-	mirror    []metric[raidstorage.Status]
-	backend   []metric[raidstorage.BackendStatus]
-	disk      []metric[monitor.Room]
-	recovery  []metric[*raidstorage.RecoveryProgress]
-	backup    []metric[Backup]
-	schedule  []metric[*autopack.Status]
-	zeo       zeoMetrics
-	cluster   []metric[cluster.Status]
-	failover  []metric[*Cluster]
-	etcd      *prometheus.Desc
+	s        *Server
+	mirrors  *promstatus.Set
+	disk     []metric[monitor.Room]
+	schedule []metric[*autopack.Status]
+	zeo      zeoMetrics
+	cluster  []metric[cluster.Status]
+	failover []metric[*Cluster]
+	etcd     *prometheus.Desc
 }
 
 func newCollector(s *Server) *collector {
 	return &collector{
-		s: s,
-		condition: prometheus.NewDesc("zeoraid_mirror_condition",
-			"1 for the current condition of the mirror, 0 for the others.", []string{"mirror", "condition"}, nil),
-		state: prometheus.NewDesc("zeoraid_backend_state",
-			"1 for the current state of the backend, 0 for the others.", []string{"mirror", "backend", "state"}, nil),
-		role: prometheus.NewDesc("zeoraid_backend_role",
-			"1 for the current role of the backend, 0 for the others.", []string{"mirror", "backend", "role"}, nil),
-		warning: prometheus.NewDesc("zeoraid_warning",
-			"1 for each active warning. The backend label is empty if the warning concerns the whole mirror.", []string{"mirror", "backend", "kind"}, nil),
-		mirror:   mirrorMetrics(),
-		backend:  backendMetrics(),
+		s:        s,
+		mirrors:  promstatus.NewSet(""),
 		disk:     diskMetrics(),
-		recovery: recoveryMetrics(),
-		backup:   backupMetrics(),
 		schedule: packScheduleMetrics(),
 		zeo:      newZEOMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
@@ -103,15 +75,8 @@ func newCollector(s *Server) *collector {
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- c.condition
-	ch <- c.state
-	ch <- c.role
-	ch <- c.warning
-	describe(ch, c.mirror)
-	describe(ch, c.backend)
+	c.mirrors.Describe(ch)
 	describe(ch, c.disk)
-	describe(ch, c.recovery)
-	describe(ch, c.backup)
 	describe(ch, c.schedule)
 	c.zeo.describe(ch)
 	describe(ch, c.cluster)
@@ -122,35 +87,17 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for name, e := range c.s.entries() {
+		var backups []promstatus.Backup
 		for _, b := range c.s.backups(name) {
-			collect(ch, c.backup, b, labelValue(name), labelValue(b.Name))
+			backups = append(backups, b.measured())
 		}
 		if st := e.scheduler.Status(); st != nil {
 			collect(ch, c.schedule, st, labelValue(name))
 		}
-		st, disks := e.status(), e.monitor
-		name := labelValue(name)
-		for condition := raidstorage.Optimal; condition <= raidstorage.Failed; condition++ {
-			ch <- prometheus.MustNewConstMetric(c.condition, prometheus.GaugeValue, boolValue(condition == st.Condition), name, condition.String())
-		}
-		collect(ch, c.mirror, st, name)
-		for _, w := range st.Warnings {
-			ch <- prometheus.MustNewConstMetric(c.warning, prometheus.GaugeValue, 1, name, labelValue(w.Backend), labelValue(w.Kind))
-		}
+		st := e.status()
+		c.mirrors.Collect(ch, name, st, backups)
 		for _, b := range st.Backends {
-			usage := disks.Room(b.Name)
-			b.Name = labelValue(b.Name)
-			for state := raidstorage.StateFailed; state <= raidstorage.StateStandby; state++ {
-				ch <- prometheus.MustNewConstMetric(c.state, prometheus.GaugeValue, boolValue(state == b.State), name, b.Name, state.String())
-			}
-			for role := storage.RoleFull; role <= storage.RoleSpare; role++ {
-				ch <- prometheus.MustNewConstMetric(c.role, prometheus.GaugeValue, boolValue(role == b.Role), name, b.Name, role.String())
-			}
-			collect(ch, c.backend, b, name, b.Name)
-			collect(ch, c.disk, usage, name, b.Name)
-			if b.Recovery != nil {
-				collect(ch, c.recovery, b.Recovery, name, b.Name)
-			}
+			collect(ch, c.disk, e.monitor.Room(b.Name), labelValue(name), labelValue(b.Name))
 		}
 	}
 	c.zeo.collect(ch, c.s)
@@ -161,155 +108,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// labelValue quotes a name that is not printable UTF-8. Invalid UTF-8 would panic at each scrape,
-// and control characters are unsafe wherever the label is displayed.
-func labelValue(name string) string {
-	if utf8.ValidString(name) && plaintext.Line(name) == name {
-		return name
-	}
-	return strconv.Quote(name)
-}
-
-func boolValue(yes bool) float64 {
-	if yes {
-		return 1
-	}
-	return 0
-}
-
-func unixSeconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
-
-func mirrorMetrics() []metric[raidstorage.Status] {
-	typed := func(kind prometheus.ValueType, name, help string, value func(raidstorage.Status) (float64, bool)) metric[raidstorage.Status] {
-		return metric[raidstorage.Status]{prometheus.NewDesc("zeoraid_mirror_"+name, help, []string{"mirror"}, nil), kind, value}
-	}
-	def := func(name, help string, value func(raidstorage.Status) (float64, bool)) metric[raidstorage.Status] {
-		return typed(prometheus.GaugeValue, name, help, value)
-	}
-	catchUp := func(name, help string, value func(raidstorage.CatchUpStatus) float64) metric[raidstorage.Status] {
-		return typed(prometheus.CounterValue, "catch_up_"+name, help, func(s raidstorage.Status) (float64, bool) {
-			return value(s.CatchUp), true
-		})
-	}
-	scrub := func(kind prometheus.ValueType, name, help string, value func(*raidstorage.ScrubStatus) float64) metric[raidstorage.Status] {
-		return typed(kind, "scrub_"+name, help, func(s raidstorage.Status) (float64, bool) {
-			if s.Scrub == nil {
-				return 0, false
-			}
-			return value(s.Scrub), true
-		})
-	}
-	return []metric[raidstorage.Status]{
-		scrub(prometheus.GaugeValue, "running", "1 while a scrub (background verification) is running.",
-			func(s *raidstorage.ScrubStatus) float64 { return boolValue(s.Running != nil) }),
-		scrub(prometheus.CounterValue, "runs_total", "Completed scrubs.",
-			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Runs) }),
-		scrub(prometheus.CounterValue, "bytes_total", "Bytes read by scrubs, counted for one backend.",
-			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Bytes) }),
-		scrub(prometheus.CounterValue, "findings_total", "Differences found by scrubs.",
-			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Findings) }),
-		scrub(prometheus.CounterValue, "repaired_total", "Differences repaired by scrubs.",
-			func(s *raidstorage.ScrubStatus) float64 { return float64(s.Repaired) }),
-		typed(prometheus.GaugeValue, "scrub_last_end_timestamp_seconds", "Unix time at which the last scrub ended.", func(s raidstorage.Status) (float64, bool) {
-			if s.Scrub == nil || s.Scrub.Last == nil {
-				return 0, false
-			}
-			return unixSeconds(s.Scrub.Last.Ended), true
-		}),
-		def("backends", "Number of backends, excluding asynchronous backends and spares.", func(s raidstorage.Status) (float64, bool) {
-			n := 0
-			for _, b := range s.Backends {
-				if b.Role == storage.RoleFull {
-					n++
-				}
-			}
-			return float64(n), true
-		}),
-		def("backends_in_sync", "Number of in-sync backends, which hold every acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
-			n := 0
-			for _, b := range s.Backends {
-				if b.State == raidstorage.StateInSync {
-					n++
-				}
-			}
-			return float64(n), true
-		}),
-		def("warnings", "Number of active warnings; zeoraid_warning lists them.", func(s raidstorage.Status) (float64, bool) {
-			return float64(len(s.Warnings)), true
-		}),
-		def("write_quorum", "Minimum number of backends that must store a commit.", func(s raidstorage.Status) (float64, bool) {
-			return float64(s.WriteQuorum), true
-		}),
-		def("membership_epoch", "Number of changes to the membership record.", func(s raidstorage.Status) (float64, bool) {
-			return float64(s.Membership.Epoch), true
-		}),
-		def("membership_changed_timestamp_seconds", "Unix time of the last change to the membership record.", func(s raidstorage.Status) (float64, bool) {
-			return unixSeconds(s.Membership.Time), !s.Membership.Time.IsZero()
-		}),
-		def("last_transaction_timestamp_seconds", "Unix time encoded in the tid of the last acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
-			return unixSeconds(s.LastTID.Time()), s.LastTID != 0
-		}),
-		def("packing", "1 while a pack is running or waiting to start.", func(s raidstorage.Status) (float64, bool) {
-			return boolValue(s.Pack != nil), true
-		}),
-		def("catch_up_waiting", "Commits currently delayed to let a resync catch up.", func(s raidstorage.Status) (float64, bool) {
-			return float64(s.CatchUp.Waiting), true
-		}),
-		catchUp("delayed_total", "Commits that were delayed to let a resync catch up.",
-			func(c raidstorage.CatchUpStatus) float64 { return float64(c.Delayed) }),
-		catchUp("expired_total", "Commits that were delayed for the maximum time to let a resync catch up.",
-			func(c raidstorage.CatchUpStatus) float64 { return float64(c.Expired) }),
-		catchUp("delay_seconds_total", "Total time for which commits were delayed to let a resync catch up.",
-			func(c raidstorage.CatchUpStatus) float64 { return c.Delay.Seconds() }),
-	}
-}
-
-func backendMetrics() []metric[raidstorage.BackendStatus] {
-	def := func(kind prometheus.ValueType, name, help string, value func(raidstorage.BackendStatus) (float64, bool)) metric[raidstorage.BackendStatus] {
-		return metric[raidstorage.BackendStatus]{prometheus.NewDesc("zeoraid_backend_"+name, help, []string{"mirror", "backend"}, nil), kind, value}
-	}
-	counter := func(name, help string, value func(raidstorage.Counters) int64) metric[raidstorage.BackendStatus] {
-		return def(prometheus.CounterValue, name, help, func(b raidstorage.BackendStatus) (float64, bool) {
-			return float64(value(b.Counters)), true
-		})
-	}
-	return []metric[raidstorage.BackendStatus]{
-		def(prometheus.GaugeValue, "state_since_timestamp_seconds", "Unix time at which the backend entered its current state.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return unixSeconds(b.Since), !b.Since.IsZero()
-		}),
-		def(prometheus.GaugeValue, "may_be_lost", "1 if the backend has a fault but stays in service because it is the last in-sync backend.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return boolValue(b.MayBeLost()), true
-		}),
-		def(prometheus.GaugeValue, "last_transaction_timestamp_seconds", "Unix time of the last transaction that the backend is known to hold.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return unixSeconds(b.LastTID.Time()), b.LastTID != 0
-		}),
-		def(prometheus.GaugeValue, "lag_transactions", "Transactions by which a failed, resyncing or asynchronous backend is behind the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return float64(b.LagTransactions), b.LagTransactions >= 0
-		}),
-		def(prometheus.GaugeValue, "lag_bytes", "Approximate number of bytes by which an asynchronous backend is behind the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return float64(b.LagBytes), b.LagBytes >= 0
-		}),
-		def(prometheus.GaugeValue, "lag_seconds", "Time between the last transaction of the backend and that of the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return b.Lag.Seconds(), b.LastTID != 0 || b.LagTransactions == 0
-		}),
-		def(prometheus.GaugeValue, "latency_seconds", "Smoothed latency of recent reads; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return b.Latency.Seconds(), b.Latency > 0
-		}),
-		def(prometheus.GaugeValue, "checked_ratio", "Fraction of the data file whose reads are checked; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
-			if b.Checked == nil {
-				return 0, false
-			}
-			return *b.Checked, true
-		}),
-		counter("checksum_errors_total", "Checksum mismatches and read errors of the disk.",
-			func(c raidstorage.Counters) int64 { return c.ChecksumErrors }),
-		counter("loads_total", "Reads that the backend served.", func(c raidstorage.Counters) int64 { return c.Loads }),
-		counter("load_errors_total", "Reads that failed.", func(c raidstorage.Counters) int64 { return c.LoadErrors }),
-		counter("commits_total", "Transactions that the backend finished.", func(c raidstorage.Counters) int64 { return c.Commits }),
-		counter("repairs_total", "Records, blocks and blobs that were repaired.", func(c raidstorage.Counters) int64 { return c.Repairs }),
-		counter("faults_total", "Faults that marked the backend as suspect.", func(c raidstorage.Counters) int64 { return c.Faults }),
-	}
-}
+func labelValue(name string) string   { return promstatus.Label(name) }
+func boolValue(yes bool) float64      { return promstatus.Bool(yes) }
+func unixSeconds(t time.Time) float64 { return promstatus.UnixSeconds(t) }
 
 func diskMetrics() []metric[monitor.Room] {
 	def := func(name, help string, value func(monitor.Room) int64) metric[monitor.Room] {
@@ -331,32 +132,6 @@ func diskMetrics() []metric[monitor.Room] {
 		}),
 		def("disk_bytes", "Capacity of the backend's disk that has the least free space; absent if unknown.",
 			func(r monitor.Room) int64 { return r.Disk }),
-	}
-}
-
-func recoveryMetrics() []metric[*raidstorage.RecoveryProgress] {
-	type progress = *raidstorage.RecoveryProgress
-	def := func(name, help string, value func(progress) (float64, bool)) metric[progress] {
-		return metric[progress]{prometheus.NewDesc("zeoraid_recovery_"+name, help, []string{"mirror", "backend"}, nil), prometheus.GaugeValue, value}
-	}
-	return []metric[progress]{
-		def("started_timestamp_seconds", "Unix time at which the current resync started.", func(p progress) (float64, bool) {
-			return unixSeconds(p.Started), true
-		}),
-		def("transactions", "Transactions copied by the current resync.", func(p progress) (float64, bool) {
-			return float64(p.Transactions), true
-		}),
-		def("transactions_to_do", "Transactions that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) {
-			return float64(p.TransactionsToDo), p.TransactionsToDo >= 0
-		}),
-		def("bytes", "Bytes copied by the current resync.", func(p progress) (float64, bool) { return float64(p.Bytes), true }),
-		def("bytes_to_do", "Bytes that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) {
-			return float64(p.BytesToDo), p.BytesToDo >= 0
-		}),
-		def("bytes_per_second", "Average throughput of the current resync.", func(p progress) (float64, bool) { return p.Rate, true }),
-		def("left_seconds", "Estimated time until the current resync completes; absent if unknown.", func(p progress) (float64, bool) {
-			return p.Left.Seconds(), p.Left > 0
-		}),
 	}
 }
 

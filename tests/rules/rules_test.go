@@ -34,7 +34,7 @@ func mayImport(from, to string) bool {
 	case from == "internal/hosts/remote" && (to == "" || to == "internal/hosts/cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "internal/mirror/autopack", "internal/mirror/succession", "internal/state/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
+		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "metrics", "internal/mirror/promstatus", "internal/mirror/autopack", "internal/mirror/succession", "internal/state/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/hosts", "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "filestorage/internal"):
@@ -45,8 +45,8 @@ func mayImport(from, to string) bool {
 		return true
 	case to == "zodb":
 		return in(from, "internal/inspect")
-	case to == "archive": // stores implement its interface, and it holds the consistent points
-		return in(from, "archive", "internal/multidb/consistent")
+	case to == "archive": // stores implement its interface, it holds the consistent points, and it has metrics
+		return in(from, "archive", "metrics", "internal/multidb/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
 		return to == "storagetest"
 	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
@@ -71,7 +71,7 @@ func mayImportModule(from, path string) bool {
 		return from != "" // the root is portable
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
-		return from == "admin" // programs that embed a mirror have their own metrics
+		return from == "admin" || from == "metrics" || from == "internal/mirror/promstatus" // a mirror alone links no Prometheus
 	}
 	if strings.HasPrefix(path, "github.com/klauspost/compress/") || path == "filippo.io/age" {
 		return from == "archive"
