@@ -27,7 +27,7 @@ import (
 // backend appears to have lost an acknowledged commit. Packing to an earlier time is safe, but
 // never frees what the last transaction unlinked. With a non-native backend, the pack time may
 // therefore reach the last transaction only if that contains the root object, which is never garbage.
-// Otherwise the mirror first commits the root object again, unchanged: the anchor.
+// In a pack without GC, any object will do. Otherwise the mirror first commits the root object again, unchanged: the anchor.
 //
 // Earlier packs. A backend that was packed to a later time cannot find the garbage.
 
@@ -236,8 +236,8 @@ func (m *Mirror) anchorPack(ctx context.Context, req *packRequest) (*view, TID) 
 	if req.Decided || through == 0 || through == min(req.Through, v.last) {
 		return v, through
 	}
-	lastHasRoot, err := writesRoot(ctx, m, v.last)
-	if lastHasRoot && !m.hasNonNativeFollower() { // followers are always packed to before their last transaction
+	lastSurvives, err := survivesPack(ctx, m, v.last, req.GC)
+	if lastSurvives && !m.hasNonNativeFollower() { // followers are always packed to before their last transaction
 		return v, min(req.Through, v.last)
 	}
 	var anchor TID
@@ -255,8 +255,9 @@ func (m *Mirror) anchorPack(ctx context.Context, req *packRequest) (*view, TID) 
 	return m.view.Load(), min(req.Through, v.last)
 }
 
-// writesRoot reports whether transaction tid contains a revision of the root object.
-func writesRoot(ctx context.Context, s Storage, tid TID) (bool, error) {
+// survivesPack reports whether a pack to transaction tid certainly keeps one of its records: a revision of the
+// root object or, without gc, of any object.
+func survivesPack(ctx context.Context, s Storage, tid TID, gc bool) (bool, error) {
 	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return false, err
@@ -265,8 +266,8 @@ func writesRoot(ctx context.Context, s Storage, tid TID) (bool, error) {
 			if err != nil {
 				return false, err
 			}
-			if r.OID == 0 {
-				return r.Data != nil, nil
+			if r.Data != nil && (r.OID == 0 || !gc) {
+				return true, nil
 			}
 		}
 	}

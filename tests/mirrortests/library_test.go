@@ -180,6 +180,26 @@ func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
 	wantSame(t, "condition", m.Status().Condition, raidstorage.Optimal)
 }
 
+// Without a root object, the mirror cannot commit an anchor (rule K6).
+func TestPackWithoutGCReachesTheLastTransactionOfADatabaseWithoutARoot(t *testing.T) {
+	t.Parallel()
+	remote, _ := serverWithoutGC(t, "remote")
+	m := openMirrorOf(t, memstorage.Backend("local"), remote)
+	old := storagetest.Commit(t, m, map[storage.OID]string{1: "old", 2: "other"})
+	last := storagetest.Commit(t, m, map[storage.OID]string{1: "new"})
+	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: last}), nil)
+	if data, err := storage.LoadSerial(t.Context(), m, 1, old); err == nil {
+		t.Errorf("a backend still has the revision %q", data)
+	}
+
+	deletion, err := storage.Transact(t.Context(), m, storage.Meta{}, func(tx *storage.Tx) error { return tx.Delete(2) })
+	wantSame(t, "delete", err, nil)
+	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: deletion}), nil)
+	if m.Status().Membership.PackHorizon >= deletion {
+		t.Error("the pack has reached a last transaction that a server may remove entirely")
+	}
+}
+
 func openMirrorOf(t *testing.T, backends ...storage.Backend) *raidstorage.Mirror {
 	t.Helper()
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
