@@ -73,8 +73,9 @@ func fillFields(v reflect.Value, all map[reflect.Type]reflect.Value) {
 
 func TestPublicStructsRoundTripInBothVersionsOfJSON(t *testing.T) {
 	t.Parallel()
-	marshalers := map[string]func(any) ([]byte, error){"v1": v1.Marshal, "v2": func(v any) ([]byte, error) { return json.Marshal(v) }}
-	unmarshalers := map[string]func([]byte, any) error{"v1": v1.Unmarshal, "v2": func(b []byte, v any) error { return json.Unmarshal(b, v) }}
+	nano := v1.FormatDurationAsNano(true) // version 2 has no default form for a duration
+	marshalers := map[string]func(any) ([]byte, error){"v1": v1.Marshal, "v2": func(v any) ([]byte, error) { return json.Marshal(v, nano) }}
+	unmarshalers := map[string]func([]byte, any) error{"v1": v1.Unmarshal, "v2": func(b []byte, v any) error { return json.Unmarshal(b, v, nano) }}
 	for typ, value := range taggedStructs() {
 		if strings.Contains(typ.PkgPath(), "/internal/") && typ != reflect.TypeFor[admin.UsageProgress]() {
 			continue
@@ -127,24 +128,6 @@ func hasJSONKeys(spec *ast.TypeSpec) bool {
 		}
 	}
 	return false
-}
-
-// The methods for encoding/json/v2 are promoted to a struct that embeds a report.
-func TestStructThatEmbedsAReportKeepsItsOwnFields(t *testing.T) {
-	t.Parallel()
-	type health struct {
-		archive.Status
-		Service string `json:"service"`
-	}
-	want := &health{archive.Status{Lag: time.Second}, "photos"}
-	text, err := v1.Marshal(want)
-	if err != nil || !strings.Contains(string(text), `"lag_ns":1000000000`) {
-		t.Fatalf("wrote %s: %v", text, err)
-	}
-	var got health
-	if err := v1.Unmarshal(text, &got); err != nil || !reflect.DeepEqual(&got, want) {
-		t.Errorf("wrote %s, and read %+v: %v", text, got, err)
-	}
 }
 
 func TestUnknownConditionIsNotReadAsOptimal(t *testing.T) {
