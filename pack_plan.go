@@ -26,8 +26,9 @@ import (
 // objects are garbage. If that was the last one, the log ends earlier after a restart, and the
 // backend appears to have lost an acknowledged commit. Packing to an earlier time is safe, but
 // never frees what the last transaction unlinked. With a non-native backend, the pack time may
-// therefore reach the last transaction only if that contains the root object, which is never garbage.
-// In a pack without GC, any object will do. Otherwise the mirror first commits the root object again, unchanged: the anchor.
+// therefore reach the last transaction only if that contains the root object, which is never garbage,
+// or, in a pack without GC, the data of any object. Otherwise the mirror first commits the root object
+// again, unchanged: the anchor.
 //
 // Earlier packs. A backend that was packed to a later time cannot find the garbage.
 
