@@ -77,11 +77,10 @@ func TestGarbageCollectionDoesNotCallOpaqueRecordsDamaged(t *testing.T) {
 	}
 }
 
-// serverWithoutGC returns the backend of a ZEO server that collects no garbage, and a function that stops the server.
+// serverWithoutGC returns a backend with NoPackGC, whose ZEO server lacks that setting, and a function that stops the server.
 func serverWithoutGC(t *testing.T, name string) (_ storage.Backend, stop func()) {
 	t.Helper()
 	remote := memstorage.New(name)
-	remote.References = func([]byte) ([]storage.OID, error) { return []storage.OID{0, 1}, nil } // the tests have no other objects
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": remote}, TempDir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
@@ -176,6 +175,28 @@ func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
 	}
 	if data, err := storage.LoadSerial(t.Context(), m, 0, old); err == nil {
 		t.Errorf("a backend still has the revision %q", data)
+	}
+	mirrorfixture.WantData(t, m, 1, "other")
+	wantSame(t, "condition", m.Status().Condition, raidstorage.Optimal)
+}
+
+// Without a root object, the mirror cannot commit an anchor (rule K6).
+func TestPackWithoutGCReachesTheLastTransactionOfADatabaseWithoutARoot(t *testing.T) {
+	t.Parallel()
+	remote, _ := serverWithoutGC(t, "remote")
+	m := openMirrorOf(t, memstorage.Backend("local"), remote)
+	old := storagetest.Commit(t, m, map[storage.OID]string{1: "old", 2: "other"})
+	last := storagetest.Commit(t, m, map[storage.OID]string{1: "new"})
+	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: last}), nil)
+	if data, err := storage.LoadSerial(t.Context(), m, 1, old); err == nil {
+		t.Errorf("a backend still has the revision %q", data)
+	}
+
+	deletion, err := storage.Transact(t.Context(), m, storage.Meta{}, func(tx *storage.Tx) error { return tx.Delete(2) })
+	wantSame(t, "delete", err, nil)
+	wantSame(t, "pack", m.Pack(t.Context(), storage.PackOptions{Through: deletion}), nil)
+	if m.Status().Membership.PackHorizon >= deletion {
+		t.Error("the pack has reached a last transaction that a server may remove entirely")
 	}
 }
 
