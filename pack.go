@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -102,6 +103,9 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 		return ErrClosed
 	}
 	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := argcheck.PackTime(ctx, m, opts); err != nil {
 		return err
 	}
 	if err := supportsWrite[Packer](m); err != nil {

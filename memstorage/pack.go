@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/nonpickle"
 	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -27,6 +28,9 @@ import (
 // been packed to a later time has no garbage. Unless References is set, a record
 // that is not a pickle is never garbage.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
+	if err := argcheck.PackTime(ctx, s, opts); err != nil {
+		return err
+	}
 	h := s.handle()
 	db := h.db
 	// The lock keeps other operations from rewriting the log.

@@ -21,7 +21,7 @@ type Packer interface {
 
 // PackOptions specifies what [Packer.Pack] removes.
 type PackOptions struct {
-	Through TID  // the pack time, inclusive; revisions current at that time are kept
+	Through TID  // the pack time, inclusive, which is required; revisions current at that time are kept
 	GC      bool // whether to remove unreachable objects
 
 	// Decided makes a [GarbageFinder] remove exactly the objects in Garbage, as of Through,
