@@ -94,7 +94,6 @@ func TestIterationDoesNotContinueWithWhatAPackHasLeft(t *testing.T) {
 	type log = func(*scriptedMirror, context.Context) string
 	var (
 		plain    log = func(m *scriptedMirror, ctx context.Context) string { return scriptOf(m.Iterate(ctx, 0, MaxTID)) }
-		intact   log = func(m *scriptedMirror, ctx context.Context) string { return plain(m, loadhint.IntactRecords(ctx)) }
 		verified log = func(m *scriptedMirror, ctx context.Context) string {
 			return scriptOf(m.IterateVerified(ctx, 0, MaxTID))
 		}
@@ -105,9 +104,9 @@ func TestIterationDoesNotContinueWithWhatAPackHasLeft(t *testing.T) {
 		read          log
 		want          string
 	}{
-		"a feed":                     {whole, whole, 1, intact, whole},
-		"a feed after a pack":        {whole, packed, 1, intact, "1 1=a error"},
-		"a feed after a removal":     {whole, "2p", 1, intact, "1 1=a error"},
+		"a client":                   {whole, whole, 1, plain, whole},
+		"a client after a pack":      {whole, packed, 1, plain, "1 1=a error"},
+		"a client after a removal":   {whole, "2p", 1, plain, "1 1=a error"},
 		"a backup":                   {whole, whole, 1, verified, whole},
 		"a backup after a pack":      {whole, packed, 1, verified, "1 1=a error"},
 		"a backup of a packed log":   {"1p 2=b 3=c", whole, 1, verified, "1p 2=b error"},

@@ -62,6 +62,10 @@ type Storage interface {
 	// Transactions that finish during the iteration may be omitted. The iteration stops
 	// after an error. A [Transaction] and the records that it yields are valid only until
 	// the next transaction is yielded, but the Data slices may be retained.
+	//
+	// If a pack overtakes the iteration, it continues in the old log, continues with
+	// transactions that have [StatusPacked], or fails. A transaction with another status
+	// never lacks records.
 	// (ZODB: iterator.)
 	Iterate(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error]
 

@@ -66,6 +66,7 @@ type pendingTxn struct {
 	base    int
 	bytes   int64 // total size of records
 	ended   bool
+	packed  bool // a pack has ended the records early
 }
 
 // missed reports whether the main iterator has answered with something else than the scout.
@@ -347,15 +348,14 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 	}
 }
 
-// refetch yields the records of a transaction from a separate iteration.
+// refetch yields the records of a transaction from a separate iteration. It fails if a pack has reached the transaction since.
 func (it *iteration) refetch(ctx context.Context, meta storage.Meta, yield func(storage.Record, error) bool) {
-	intact := loadhint.NeedsIntactRecords(ctx)
 	for txn, err := range it.s.Iterate(ctx, meta.TID, meta.TID) {
 		if err != nil {
 			yield(storage.Record{}, err)
 			return
 		}
-		if intact && txn.Status != meta.Status {
+		if txn.Status != meta.Status {
 			break
 		}
 		for r, err := range txn.Records {
@@ -365,9 +365,7 @@ func (it *iteration) refetch(ctx context.Context, meta storage.Meta, yield func(
 		}
 		return
 	}
-	if intact {
-		yield(storage.Record{}, loadhint.ErrPacked)
-	}
+	yield(storage.Record{}, loadhint.ErrPacked)
 }
 
 // record returns record i of p, or nil at the end. It may drop earlier records.
@@ -390,6 +388,9 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 				return it.reload(ctx, *r.Record)
 			}
 			return r.Record, nil
+		}
+		if p.packed {
+			return nil, loadhint.ErrPacked
 		}
 		if p.ended {
 			return nil, ctx.Err()
@@ -520,7 +521,12 @@ func (it *iteration) takeRecord(p *pendingTxn) error {
 	}
 	it.inFlight--
 	if f.call.err != nil {
-		return it.c.mapError(f.call.name, f.call.err)
+		err := it.c.mapError(f.call.name, f.call.err)
+		if errors.Is(err, loadhint.ErrPacked) { // it concerns only a caller that reads these records
+			p.ended, p.packed = true, true
+			return nil
+		}
+		return err
 	}
 	r := f.value.Record
 	if r == nil {

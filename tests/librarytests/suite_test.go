@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -43,6 +44,7 @@ func runSuite(t *testing.T, setups map[string]setup) {
 				{"a pack overtakes a view and a feed", checkOvertaken},
 				{"a pack does not disturb a feed that has caught up", checkCaughtUp},
 				{"a pack does not shorten a transaction", checkIntactRecords},
+				{"a pack does not shorten a transaction of an iteration", checkOvertakenIteration},
 				{"a first feed resumes in the packed part", checkFirstFeed},
 				{"a first copy resumes in the packed part", checkFirstCopy},
 				{"a pack does not remove a blob unnoticed", checkPackedBlobs},
@@ -544,6 +546,34 @@ func checkIntactRecords(e env) {
 		changes[oid] = ""
 	}
 	e.commit(changes)
+}
+
+// The transactions are large, so that neither a server nor a client has them all in memory when the pack comes.
+func checkOvertakenIteration(e env) {
+	changes := objects{130: strings.Repeat("x", 40<<10)}
+	var tids []storage.TID
+	for i := range storage.OID(50) {
+		tids = append(tids, e.commit(objects{130: changes[130], 131 + i: "stays"}))
+		changes[131+i] = ""
+	}
+	changes[130] = ""
+	defer e.commit(changes)
+	e.view(e.user, 130, 130) // a read-only file or a standby catches up
+	for txn, err := range e.user.Iterate(e.ctx, tids[0], tids[len(tids)-1]) {
+		if err == nil && txn.TID == tids[0] {
+			e.pack(tids[len(tids)-1])
+		}
+		got := objects{}
+		if err == nil {
+			err = got.apply(txn)
+		}
+		if errors.Is(err, loadhint.ErrPacked) {
+			return
+		}
+		if err != nil || txn.Status != storage.StatusPacked && len(got) != 2 {
+			e.Fatalf("a transaction has %d of 2 records, and the error %v", len(got), err)
+		}
+	}
 }
 
 func checkFirstFeed(e env) {

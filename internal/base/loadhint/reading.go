@@ -135,9 +135,9 @@ func HeadersOnly(ctx context.Context) context.Context {
 // ReadsHeadersOnly reports whether ctx descends from [HeadersOnly].
 func ReadsHeadersOnly(ctx context.Context) bool { return ReadingOf(ctx).HeadersOnly }
 
-// IntactRecords marks iterations whose caller needs the records that match each transaction's status. A
-// storage that reads records separately, and finds that a pack has changed the transaction since it was
-// yielded, then returns [ErrPacked] instead of the records that are left.
+// IntactRecords marks iterations whose caller needs each record with its blob. A storage then returns [ErrPacked]
+// instead of a record whose blob a pack may have removed (rule E9). A server of release 0.10.0 or earlier also needs
+// the mark in order to report the records that a pack has removed.
 func IntactRecords(ctx context.Context) context.Context {
 	r := ReadingOf(ctx)
 	r.IntactRecords = true

@@ -161,18 +161,17 @@ func (r *logReader) records(tid storage.TID, status storage.TxnStatus, passed in
 	}
 }
 
-// refetch yields the records of a transaction from another iteration.
+// refetch yields the records of a transaction from another iteration. It fails if a pack has reached the transaction since.
 func (r *logReader) refetch(tid storage.TID, status storage.TxnStatus, yield func(storage.Record, error) bool) {
 	args := r.args
 	args.From, args.Through, args.Headers = tid, tid, false
-	var failed error = &storage.InvalidError{Op: "iterate", Reason: fmt.Sprintf("transaction %v was removed during the iteration", tid)}
+	var failed error = loadhint.ErrPacked
 	for txn, err := range r.client.iterate(r.ctx, args) {
 		if err != nil {
 			failed = err
 			break
 		}
-		if txn.Status != status && loadhint.NeedsIntactRecords(r.ctx) {
-			failed = loadhint.ErrPacked
+		if txn.Status != status {
 			break
 		}
 		txn.Records(yield)

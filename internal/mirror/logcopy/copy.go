@@ -41,10 +41,10 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	}
 	packed := refuse("the source was packed beyond the end of the destination; copy to an empty storage")
 	horizon, err := acceptedHorizon(ctx, target, source, &head, last)
-	switch err {
-	case errOvertaken:
+	switch {
+	case errors.Is(err, errOvertaken), errors.Is(err, loadhint.ErrPacked):
 		err = packed
-	case ErrIncomplete:
+	case errors.Is(err, ErrIncomplete):
 		err = refuse("the destination ends in packed transactions, and lacks objects that the source has: the source was " +
 			"restored to a state before a pack, or the destination was packed with garbage collection; copy to an empty storage")
 	}

@@ -267,7 +267,7 @@ func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) i
 				if err != nil {
 					return none, err
 				}
-				if again.Status != storage.StatusPacked || len(done) == 0 && (txn.Status == again.Status || !loadhint.NeedsIntactRecords(ctx)) {
+				if again.Status != storage.StatusPacked || len(done) == 0 && txn.Status == again.Status {
 					return none, pass(again)
 				}
 			}

@@ -43,5 +43,5 @@ func (c *copier) retryDuringOutage(ctx context.Context, attempt func() error) er
 }
 
 func mayBeOutage(err error) bool {
-	return !isPermanent(err) && !errors.Is(err, errPacked) && !errors.Is(err, archive.ErrDamaged) && !errors.Is(err, archive.ErrMissingBlob)
+	return !isPermanent(err) && !isOvertaken(err) && !errors.Is(err, archive.ErrDamaged) && !errors.Is(err, archive.ErrMissingBlob)
 }

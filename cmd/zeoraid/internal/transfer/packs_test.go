@@ -7,9 +7,12 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -117,5 +120,54 @@ func TestServerPackedInTheMiddleOfACopy(t *testing.T) {
 	check(t, c.publish())
 	if wantSameObjects(t, create(t, job.Dest), source); !strings.Contains(warnings, "will lack part of the history") {
 		t.Errorf("warnings: %q", warnings)
+	}
+}
+
+// packedAt packs its storage when a server begins to read the records of transaction tid.
+type packedAt struct {
+	storage.Forwarder
+	tid  storage.TID
+	pack func()
+}
+
+func (s packedAt) Iterate(ctx context.Context, from, through storage.TID) transactions {
+	if from == s.tid && through == s.tid && !loadhint.ReadsHeadersOnly(ctx) {
+		s.pack()
+	}
+	return s.Inner.Iterate(ctx, from, through)
+}
+
+func TestCopyTakesNoPartOfATransactionForTheWhole(t *testing.T) {
+	for _, kind := range []string{"file", "archive"} {
+		t.Run(kind, func(t *testing.T) {
+			dir := t.TempDir()
+			source := create(t, file(dir, "db"))
+			put(t, source, 0, "root")
+			large := storagetest.Pickled(strings.Repeat("x", 40<<10)) // so that the server reads it apart from its header
+			shortened := storagetest.Commit(t, source, map[storage.OID]string{1: large, 2: storagetest.Pickled("two")})
+			last := put(t, source, 1, "changed")
+			pack := sync.OnceFunc(func() {
+				if err := source.Pack(t.Context(), storage.PackOptions{Through: last}); err != nil {
+					t.Error(err)
+				}
+			})
+			job := newJob(serve(t, packedAt{storage.Forwarder{Inner: source}, shortened, pack}), file(dir, "copy"))
+			jobs := []Job{job}
+			if kind == "archive" {
+				between := location.Location{Kind: location.Archive, Target: dir + "/archive"}
+				_, err := archive.Init(t.Context(), archive.Dir(between.Target), archive.Options{})
+				check(t, err)
+				jobs = []Job{newJob(job.Source, between), newJob(between, job.Dest)}
+			}
+			for _, job := range jobs {
+				_, err := Run(t.Context(), job)
+				check(t, err)
+			}
+			dest := create(t, job.Dest)
+			wantSameObjects(t, dest, source)
+			if _, packed, err := compare.FirstFrom(t.Context(), dest, shortened, shortened); !packed || err != nil {
+				t.Errorf("the copy does not show that a pack has shortened the transaction: %v", err)
+			}
+		})
 	}
 }
