@@ -53,9 +53,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	} else if !ends {
 		return s.failOverwritten()
 	}
-	if err := s.recheckIndexed(ctx); err != nil {
-		return err
-	}
+	hasWrongIndex := s.recheckIndexed(ctx)
 	if err := s.probeDisk(ctx); err != nil {
 		return s.ioError("check", err)
 	}
@@ -64,7 +62,11 @@ func (s *Storage) Check(ctx context.Context) error {
 			return err
 		}
 	}
-	if s.queue.FailedWith(rescue.ErrLost) { // last, because a mirror then closes the storage, and relies on opening it again
+	// These come last, because a mirror then closes the storage, and relies on opening it again.
+	if hasWrongIndex {
+		return s.ioError("check", fmt.Errorf("%w: this server %w", errMisindexed, rescue.ErrBack))
+	}
+	if s.queue.FailedWith(rescue.ErrLost) {
 		return fmt.Errorf("%s is back after it was renamed or overwritten while it was open: this server %w, as at a restart",
 			s.path, rescue.ErrBack)
 	}

@@ -31,7 +31,8 @@ type lostBlock struct {
 // maxLostBlocks bounds lostBlocks.
 const maxLostBlocks = 1 << 14
 
-// errMisindexed follows a repair that shows the index to be wrong. That index is never saved, so reopening corrects it.
+// errMisindexed follows a repair that shows the index to be wrong. Loads and commits then fail. That index is never saved, so
+// reopening corrects it.
 var errMisindexed = errors.New("the index was built from a block that was damaged, and has since been repaired")
 
 func (l *lostBlocks) add(off int64, suspects []datafs.TxnHeader) {
@@ -149,8 +150,8 @@ func (l *lostBlocks) mayMisleadIndex() bool {
 }
 
 // recheckIndexed tries to repair a block from which the index was built. No load would do so if a wrong oid
-// hides its record.
-func (s *Storage) recheckIndexed(ctx context.Context) error {
+// hides its record. It reports whether any repair has shown the index to be wrong.
+func (s *Storage) recheckIndexed(ctx context.Context) (isWrong bool) {
 	s.mu.RLock()
 	src := s.pinLocked()
 	s.mu.RUnlock()
@@ -161,8 +162,5 @@ func (s *Storage) recheckIndexed(ctx context.Context) error {
 	if off, found := src.lost.anyIndexed(); found && (n < often || n%often == 0) {
 		_, _ = src.Load(ctx, make([]byte, 1), off) // the peers receive the outcome
 	}
-	if src.lost.misled.Load() {
-		return s.ioError("check", errMisindexed)
-	}
-	return nil
+	return src.lost.misled.Load()
 }

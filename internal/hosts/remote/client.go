@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"iter"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -305,9 +307,13 @@ func (c *client) Heard() time.Time { return c.zeo.Load().Heard() }
 // local disk.
 func (c *client) IsDisk() bool { return c.offer.Load().has(capDisk) }
 
-// AwaitDisk returns when the host has read from its disk. It requires IsDisk.
+// AwaitDisk returns when the host has read from its disk. It returns [rescue.ErrBack] if the backend waits to be
+// reopened. It requires IsDisk.
 func (c *client) AwaitDisk(ctx context.Context) error {
-	_, err := query[bool](ctx, c, opProbeDisk, recordArgs{}, nil)
+	mayStayOpen, err := query[bool](ctx, c, opProbeDisk, recordArgs{}, nil)
+	if err == nil && !mayStayOpen {
+		return fmt.Errorf("the backend's host %w", rescue.ErrBack)
+	}
 	return err
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
@@ -205,12 +206,11 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 		with, err = h.diskUsage(req)
 		return with, nil, err
 	case opProbeDisk:
-		// Other faults are left to the next vote. Reporting them would make the leader reopen even its last
+		// Most faults are left to the next vote. Reporting them would make the leader reopen even its last
 		// backend, whose file may exist only while it is open.
-		if checker, err := storage.Can[storage.Checker](h.session.storage); err == nil {
-			_ = checker.Check(req.ctx)
-		}
-		return true, nil, nil
+		checker, err := storage.Can[storage.Checker](h.session.storage)
+		mustReopen := err == nil && errors.Is(checker.Check(req.ctx), rescue.ErrBack)
+		return !mustReopen, nil, nil
 	case opReserve:
 		lists, err := h.reserve(req)
 		return nil, lists, err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,7 +23,9 @@ func (r *Replica) CheckHealth(ctx context.Context, timeout time.Duration, overdu
 	_, err = probe(ctx, r, "check", timeout, overdue, func(ctx context.Context) (none struct{}, _ error) {
 		err := checker.Check(ctx)
 		if err == nil && r.IsExportedDisk() {
-			_ = r.can.exported.AwaitDisk(ctx) // only its timeout counts, which probe notices
+			if diskErr := r.can.exported.AwaitDisk(ctx); errors.Is(diskErr, rescue.ErrBack) {
+				err = diskErr // of other errors, only a timeout counts, which probe notices
+			}
 		}
 		return none, err
 	})
