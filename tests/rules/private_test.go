@@ -40,7 +40,8 @@ func privateMethods() map[string]string {
 		// The progress of zeoraid backup verify.
 		"archive.Verify": "reports each step while it runs",
 
-		// A copy between archives takes over replaced blobs.
+		// A copy to an archive takes over replaced blobs.
+		"archive.CopyChanged":       "compares the archived blobs with a server or a file",
 		"archive.CopyAccepted":      "stores the contents that were accepted in the source",
 		"archive.HasCopiedAccepted": "whether a followed source without new commits has any",
 

@@ -3,14 +3,12 @@ package transfer
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"os"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
@@ -29,6 +27,7 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 	if c.at != 0 {
 		source.through = through
 	}
+	earlier := c.result.Last
 	host, _ := os.Hostname() // it is only recorded
 	err := c.retryDuringOutage(ctx, func() error {
 		source.counted = source.latest
@@ -36,7 +35,7 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 			return err
 		}
 		source.counted = storage.MaxTID // a base for replaced blobs adds no transaction
-		return c.copyReplacedBlobs(ctx)
+		return c.copyReplacedBlobs(ctx, earlier)
 	})
 	if errors.Is(err, archive.ErrForeign) {
 		return &location.Refusal{Err: err, Hint: archive.Hint(err)}
@@ -62,31 +61,6 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 		}
 		return c.readBack(ctx, dest)
 	})
-}
-
-// copyReplacedBlobs gives the destination archive the blobs that an operator has replaced in a source archive.
-func (c *copier) copyReplacedBlobs(ctx context.Context) error {
-	source, isArchive := c.source.(*location.Archived)
-	if !isArchive {
-		return nil
-	}
-	damaged := func() {
-		c.warnOnce(fmt.Sprintf("a replaced blob is missing or damaged in %v, so %v may have its old contents", c.Source, c.Dest))
-	}
-	replaced, err := opening.Private[*archive.Archiver]().CopyAccepted(ctx, c.archiver, source.Point, damaged)
-	if err != nil {
-		return fmt.Errorf("copy the replaced blobs of %v: %w", c.Source, err)
-	}
-	if replaced {
-		c.Warn(fmt.Sprintf("blobs were replaced in %v, so %v has a new base; its earlier bases keep the old contents", c.Source, c.Dest))
-	}
-	return nil
-}
-
-// mayLackReplacedBlobs reports whether copyReplacedBlobs has work to do.
-func (c *copier) mayLackReplacedBlobs() bool {
-	source, isArchive := c.source.(*location.Archived)
-	return isArchive && c.archiver != nil && !opening.Private[*archive.Archiver]().HasCopiedAccepted(c.archiver, source.Point)
 }
 
 // openArchiver checks both sides, prepares the archiver and returns the destination.
