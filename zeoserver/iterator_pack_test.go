@@ -25,7 +25,7 @@ func packable(t *testing.T) (*client, func(through storage.TID)) {
 	}
 }
 
-// Without rule E7: zodbconvert writes a part of a transaction as the whole one, and reports success.
+// Otherwise zodbconvert writes a part of a transaction as the whole one, and reports success.
 func TestRecordIteratorFailsIfAPackHasReachedItsTransaction(t *testing.T) {
 	t.Parallel()
 	for name, objects := range map[string]int{"shortened": 2, "removed": 1} {
@@ -107,7 +107,7 @@ func TestClientThatReadsNoRecordsGetsPastAPack(t *testing.T) {
 		read++
 	}
 	if read != txns {
-		t.Errorf("it has read %d transactions, want %d", read, txns)
+		t.Errorf("the client has read %d transactions, want %d", read, txns)
 	}
 }
 
