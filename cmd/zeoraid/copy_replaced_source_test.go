@@ -76,6 +76,14 @@ func TestRepeatedCopyKeepsAnArchivedBlobThatHasDecayedInTheSource(t *testing.T) 
 	if got := restoredLogo(t, dest); got != intact {
 		t.Errorf("the archive restores the blob %q, want %q", got, intact)
 	}
+
+	hinted := intact[:2] + "\n" // the remedy for a cut on purpose
+	writeText(t, logo, hinted)
+	e.bypass(1, hinted)
+	runExpecting(t, exitClean, "new base", args...)
+	if got := restoredLogo(t, dest); got != hinted {
+		t.Errorf("the archive restores the blob %q, want %q", got, hinted)
+	}
 }
 
 func TestRepeatedCopyIgnoresADamagedBlobOfAServer(t *testing.T) {

@@ -69,7 +69,8 @@ func (c *copier) checkNoneDecayed() error {
 	if len(c.decayed) == 0 {
 		return nil
 	}
-	const hint = "restore the archive to a new file, and take the blob from there; if it was replaced on purpose, copy to a new archive"
+	const hint = "restore the archive to a new file, and take the blob from there; " +
+		"if it was replaced on purpose, replace it again with a line appended, or copy to a new archive"
 	first := c.decayed[0]
 	return location.Refuse(hint, "%w: %v has all transactions, but keeps its own contents for %d of the blobs, which may have decayed in %v; "+
 		"the first is that of object %v at %v", ErrDiffers, c.Dest, len(c.decayed), c.Source, first.OID, first.TID)
