@@ -44,6 +44,7 @@ type copier struct {
 	blobs     int
 	blobBytes int64
 	lost      int64
+	lostInTxn map[storage.OID]bool // counted in lost; runzeo writes two records for each blob
 }
 
 // newCopier returns a copier, which the caller must close.
@@ -76,6 +77,7 @@ func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 		c.s.state.noteMarked(txn.TID)
 	}
 	e := newEntry(txn.Meta)
+	c.lostInTxn = nil
 	for r, err := range txn.Records {
 		omit := false
 		if err == nil && (r.OpenBlob != nil || len(r.Data) > 0) {
@@ -116,7 +118,7 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 			return omit, err
 		}
 		ref.Key, ref.Size = "", 0
-		c.lost++
+		c.countLost(r.OID)
 	}
 	if err != nil {
 		return false, err
@@ -130,6 +132,16 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 	}
 	e.Blobs = append(e.Blobs, ref)
 	return false, nil
+}
+
+func (c *copier) countLost(oid storage.OID) {
+	if c.lostInTxn == nil {
+		c.lostInTxn = make(map[storage.OID]bool)
+	}
+	if !c.lostInTxn[oid] {
+		c.lostInTxn[oid] = true
+		c.lost++
+	}
 }
 
 // keepBlob completes ref for a revision that is archived already.

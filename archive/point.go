@@ -91,7 +91,12 @@ func (p *Point) summarize(ctx context.Context, present func(storage.TID, blobRef
 		}
 		sum.Transactions++
 		sum.Bytes += fileSize(e)
+		counted := make(map[string]bool) // runzeo writes two records for each blob
 		for _, ref := range e.Blobs {
+			if counted[ref.OID] {
+				continue
+			}
+			counted[ref.OID] = true
 			sum.Blobs++
 			sum.BlobBytes += ref.Size
 			if ref.Key == "" {

@@ -348,7 +348,12 @@ func (s *salvager) linkBlobs(ctx context.Context) error {
 	if s.blobs == nil {
 		return nil
 	}
+	linked := make(map[blobstore.Name]bool) // runzeo writes two records for each blob
 	for _, b := range s.blobs.pending {
+		if linked[b.name] {
+			continue
+		}
+		linked[b.name] = true
 		if b.missing != nil {
 			s.found(*b.missing)
 			continue

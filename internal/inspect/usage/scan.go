@@ -154,9 +154,10 @@ func (sc *scan) transaction(ctx context.Context, txn *storage.Transaction) error
 	if err := sc.out.add(ctx, entry{Record: storage.Record{TID: txn.TID}, start: true, size: overhead}); err != nil {
 		return err
 	}
+	blobSizes := make(map[storage.OID]int64)
 	for r, err := range txn.Records {
 		if err == nil {
-			err = sc.record(ctx, r, &t)
+			err = sc.record(ctx, r, &t, blobSizes)
 		}
 		if err != nil {
 			return err
@@ -171,32 +172,33 @@ func (sc *scan) transaction(ctx context.Context, txn *storage.Transaction) error
 	return sc.read(ctx, overhead)
 }
 
-// record adds r to the scan and to t.
-func (sc *scan) record(ctx context.Context, r storage.Record, t *Transaction) error {
+// record adds r to the scan and to t. blobSizes holds the blobs of the earlier records of t: runzeo writes
+// two records for each blob, and they share one file.
+func (sc *scan) record(ctx context.Context, r storage.Record, t *Transaction, blobSizes map[storage.OID]int64) (err error) {
 	size := int64(recordHeader + len(r.Data))
 	if r.Data == nil || r.DataTID != 0 {
 		size = recordHeader + backPointer
 	}
-	blobSize, err := sc.measureBlob(ctx, r)
-	if err != nil {
-		return fmt.Errorf("measure the blob of object %v in transaction %v: %w", r.OID, r.TID, err)
+	var added int64
+	if _, measured := blobSizes[r.OID]; !measured && r.OpenBlob != nil && !sc.opts.NoBlobs {
+		if added, err = sc.measureBlob(ctx, r); err != nil {
+			return fmt.Errorf("measure the blob of object %v in transaction %v: %w", r.OID, r.TID, err)
+		}
+		blobSizes[r.OID] = added
 	}
 	t.Records++
 	t.Bytes += size
-	t.BlobBytes += blobSize
+	t.BlobBytes += added
 	sc.progress.Bytes += size
 	sc.progress.Objects = sc.objects.Load()
-	if err := sc.out.add(ctx, entry{Record: r, size: size, blobSize: blobSize}); err != nil {
+	if err := sc.out.add(ctx, entry{Record: r, size: size, blobSize: blobSizes[r.OID], blobGrowth: added}); err != nil {
 		return err
 	}
 	return sc.read(ctx, int64(recordHeader+len(r.Data)))
 }
 
-// measureBlob returns the size of the blob of r, or 0 if there is none.
+// measureBlob returns the size of the blob of r, or 0 if it is missing.
 func (sc *scan) measureBlob(ctx context.Context, r storage.Record) (size int64, err error) {
-	if r.OpenBlob == nil || sc.opts.NoBlobs {
-		return 0, nil
-	}
 	sc.blobs++
 	blob, err := r.OpenBlob(heal.WithMode(ctx, heal.Unchecked)) // a damaged blob takes space too
 	if err == nil {

@@ -21,6 +21,7 @@ type entry struct {
 	storage.Record
 	start          bool
 	size, blobSize int64 // in the log; for a start, that of the metadata
+	blobGrowth     int64 // blobSize, or 0 if an earlier record has the same file
 }
 
 // tracker follows the objects through the log. That takes as long as reading the log, so it runs in
@@ -61,7 +62,7 @@ func (t *tracker) apply(ctx context.Context, e *entry) error {
 		t.retained = newPackModel(t.now.snapshot(), t.packTime)
 	}
 	t.now.bytes += e.size
-	t.now.blobBytes += e.blobSize
+	t.now.blobBytes += e.blobGrowth
 	if e.start {
 		t.now.begin(e.TID, e.size)
 		return nil
@@ -73,7 +74,7 @@ func (t *tracker) apply(ctx context.Context, e *entry) error {
 	c := &t.classes[class]
 	c.OldRevisions++
 	c.OldBytes += e.size
-	c.OldBlobBytes += e.blobSize
+	c.OldBlobBytes += e.blobGrowth
 	if t.retained == nil {
 		return nil
 	}

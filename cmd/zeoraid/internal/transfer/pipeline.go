@@ -37,6 +37,7 @@ type pipeline struct {
 type stagedTxn struct {
 	*logcopy.Staged
 	digest   uint64
+	size     int64   // for Result.Bytes
 	progress float64 // for Result.Done
 	hasBlobs bool
 	err      error
