@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/packsize"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,8 +36,7 @@ type job struct {
 	report     *Report
 	difference []string
 	estimate   *Estimate // of a pack's dry run
-	freed      *int64    // of a pack
-	keptOld    bool      // a backend has kept the files from before that pack
+	saving     *packsize.Saving
 	rewind     *Rewind
 	rewinds    map[string]*Rewind
 	warnings   []string

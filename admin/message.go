@@ -189,7 +189,12 @@ type Message struct {
 	PackTime TID `json:"pack_time,omitzero"`
 	// Freed is set in the last message of a pack. It is the number of bytes by which each backend
 	// shrank, excluding blobs, or nil if that is unknown.
-	Freed   *int64   `json:"freed_bytes,omitempty"`
+	Freed *int64 `json:"freed_bytes,omitempty"`
+	// FreedBlobs is the size of the blobs that the pack has removed from each backend. Retained is the part
+	// of Freed and FreedBlobs that takes disk space until the files from before the pack are deleted.
+	FreedBlobs int64 `json:"freed_blob_bytes,omitempty"`
+	Retained   int64 `json:"retained_bytes,omitempty"`
+
 	Failure *Failure `json:"failure,omitempty"` // end: nil on success
 	Report  *Report  `json:"report,omitempty"`  // end: the result of a completed verification
 	// Difference lists the changes that a reload made or would make, one per line. It is set in the last

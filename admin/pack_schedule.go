@@ -30,7 +30,7 @@ type PackRun struct {
 	Started    time.Time `json:"started,omitzero"`
 	Ended      time.Time `json:"ended"`
 	Through    TID       `json:"through"`
-	FreedBytes int64     `json:"freed_bytes"` // per backend
+	FreedBytes int64     `json:"freed_bytes"` // per backend, including blobs
 }
 
 // addPackSchedule adds the mirror's schedule and retention to m, and the time left to a running pack that reports no progress.

@@ -372,11 +372,11 @@ func (s *Server) recordJob(j *job) {
 		r.addEvent(at, present.Warn, fmt.Sprintf("%s failed: %s", capitalize(string(j.key.op)), f.Text))
 	case j.key.op == OpPack:
 		text := "Packed"
-		if j.freed != nil {
-			text += ": the database shrank by " + plaintext.Size(*j.freed)
-		}
-		if j.keptOld {
-			text += "; " + present.OldFilesStay
+		if saving := j.saving; saving != nil {
+			text += ": the database shrank by " + present.PackSaving(saving.Data, saving.Blobs, saving.Retained)
+			if saving.KeepsOld && saving.Retained == 0 {
+				text += "; " + present.OldFilesStay
+			}
 		}
 		r.addEvent(at, present.OK, text)
 		for _, note := range j.notes {

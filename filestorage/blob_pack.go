@@ -7,6 +7,7 @@ import (
 	"math/bits"
 	"os"
 	"slices"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
@@ -30,6 +31,19 @@ type packSweep struct {
 	copied *copiedBlobs   // may be nil
 	keep   bool           // whether to move the blobs to BlobDir.old where possible
 	step   *progress.Step // may be nil
+}
+
+// sweptBytes sums up the blobs that packs have removed since the storage was opened.
+type sweptBytes struct {
+	removed atomic.Int64
+	kept    atomic.Int64 // the part that was moved to BlobDir.old
+}
+
+func (b *sweptBytes) add(size int64, kept bool) {
+	b.removed.Add(size)
+	if kept {
+		b.kept.Add(size)
+	}
 }
 
 // run sweeps the whole blob directory.
@@ -252,10 +266,14 @@ func (b *liveBlobs) catchUp() error {
 // remove removes the blobs at the given indexes of names if they are still unused, and returns
 // their number.
 func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err error) {
+	s := b.r.s
+	sizes := make([]int64, len(places))
+	for k, i := range places {
+		sizes[k] = s.blobs.Weigh(b.r.ctx, b.names[i])
+	}
 	if err := b.catchUp(); err != nil { // leaves little to read under the commit lock
 		return 0, err
 	}
-	s := b.r.s
 	if err := s.queue.Lock(b.r.ctx); err != nil {
 		return 0, err
 	}
@@ -268,12 +286,13 @@ func (b *liveBlobs) remove(sweep *blobstore.Sweep, places []int) (n int, err err
 	if err := b.catchUp(); err != nil {
 		return 0, err
 	}
-	for _, i := range places {
+	for k, i := range places {
 		if err := sweep.Remove(b.names[i], b.marks[i]); err != nil {
 			return n, err
 		}
 		if !b.marks[i] {
 			n++
+			s.packs.swept.add(sizes[k], sweep.Keeps())
 		}
 	}
 	return n, nil

@@ -33,6 +33,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		room.Blobs = 0
 	} else {
 		paths = append(paths, s.blobs.Dir())
+		room.PackedBlobs, room.RetainedBlobs = s.packs.swept.removed.Load(), s.packs.swept.kept.Load()
 	}
 	if err := leastFreeSpace(&room, paths, osfile.DiskSpace); err != nil {
 		return storage.Room{}, err

@@ -32,6 +32,7 @@ func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (s
 	defer in.close()
 	sel, _, err := in.selectRecords()
 	e, nothing := estimate{in: in, sel: sel}, sel == nil
+	e.blobs = s.newBlobEstimate()
 	if err == nil && !nothing {
 		err = sel.markReachable()
 	}
@@ -47,7 +48,7 @@ func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (s
 	case nothing:
 		return none, nil
 	}
-	return e.tally.Estimate(opts.Through, e.freed), nil
+	return e.result(opts.Through), nil
 }
 
 // estimate simulates a packCopy.
@@ -56,6 +57,22 @@ type estimate struct {
 	sel   *packSelection
 	tally packtally.Tally
 	freed int64
+	blobs *blobEstimate // may be nil
+}
+
+// result returns the totals, after run.
+func (e *estimate) result(through storage.TID) storage.PackEstimate {
+	s, sum := e.in.s, e.tally.Estimate(through, e.freed)
+	if e.blobs != nil {
+		sum.BlobBytes = e.blobs.bytes
+	}
+	if !s.packs.dropOld {
+		sum.RetainedBytes = max(0, sum.Bytes)
+		if sum.BlobBytes > 0 && !s.blobs.IsSeparateVolume() {
+			sum.RetainedBytes += sum.BlobBytes
+		}
+	}
+	return sum
 }
 
 // run computes the estimate. Like packCopy.copyAll, it reports whether there is nothing to free.
@@ -82,8 +99,10 @@ func (e *estimate) packed(h datafs.TxnHeader) (length int64, err error) {
 	stays := e.in.req.decided && h.Next() == e.sel.packPos // see storage.PackOptions
 	err = e.in.sources.passRecords(h, nil, func(rec datafs.RecordHeader) error {
 		if !e.sel.keeps(&rec) {
+			e.blobs.drop(e.in.ctx, rec)
 			return e.drop(rec)
 		}
+		e.blobs.keep(rec)
 		source, err := e.in.sources.dataSource(rec)
 		if err != nil {
 			return err

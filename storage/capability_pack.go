@@ -140,9 +140,14 @@ type PackEstimate struct {
 	// transaction headers are removed too. It can be smaller, or even negative, if later
 	// records point to removed data and need their own copy.
 	Bytes int64
+	// BlobBytes is the size of the blobs that would be removed, or 0 if the storage does not count them.
+	BlobBytes int64 `json:",omitempty"`
+	// RetainedBytes is the part of Bytes and BlobBytes that would still take disk space, because the
+	// storage keeps the files from before the pack.
+	RetainedBytes int64 `json:",omitempty"`
 	// Classes breaks the estimate down by object class, in descending order of bytes. It
-	// lists at most [MaxPackClasses] classes, followed by the sum of the rest as
-	// [PackClassOther].
+	// excludes blobs, and lists at most [MaxPackClasses] classes, followed by the sum of the
+	// rest as [PackClassOther].
 	Classes []PackClass
 }
 

@@ -113,7 +113,7 @@ type Run struct {
 	Through storage.TID `json:"through"` // the pack time
 	Result  string      `json:"result,omitempty"`
 	Reason  string      `json:"reason,omitempty"`
-	Freed   int64       `json:"freed_bytes,omitempty"` // per backend
+	Freed   int64       `json:"freed_bytes,omitempty"` // per backend, including blobs
 }
 
 // Scheduler packs a mirror from [New] until [Scheduler.Close]. Its methods are safe for concurrent use.
