@@ -122,6 +122,8 @@ func consoleFindsCulprits(t *testing.T, b *browser) {
 	ahead.Store(int64(20 * time.Second))
 	b.click("nav a", "Overview")
 	b.awaitText(".tiles .bad", "1 blocked")
+	b.awaitText(".mirror h2", "a client blocks commits")
+	b.awaitText(".mirror .note", "A client has held the commit lock for")
 	b.awaitText(".care", "1 dangling")
 	b.await("document.querySelectorAll('.plot > svg').length === 6 && document.querySelectorAll('.gauge').length === 2")
 	b.checkLayouts("overview")

@@ -289,7 +289,7 @@ func TestDisconnectQuestionNamesTheMirror(t *testing.T) {
 		cfg.ZEO = fakeZEO{}
 		cfg.Mirrors["shop"] = shop
 	})
-	if _, body := r.ask("GET", "/?view=clients", ""); !strings.Contains(body, `data-ask="Mirror main: Disconnect `) {
+	if _, body := r.ask("GET", "/?view=clients", ""); !strings.Contains(body, `data-prefix="Mirror main: " data-ask="Disconnect `) {
 		t.Errorf("the question does not name the mirror:\n%s", body)
 	}
 }

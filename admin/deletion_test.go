@@ -56,7 +56,7 @@ func (r *rig) deletion(t *testing.T, before, after map[storage.OID]string) (stor
 			t.Fatal(err)
 		}
 	}
-	if _, list := r.ask("GET", "/?view=transactions", ""); !strings.Contains(list, `href="?view=transactions&amp;tid=`+tid.String()) {
+	if _, list := r.ask("GET", "/?view=transactions", ""); !strings.Contains(list, `href="?mirror=main&amp;view=transactions&amp;tid=`+tid.String()) {
 		t.Errorf("the list does not link to the transaction:\n%s", list)
 	}
 	_, body := r.ask("GET", "/?view=transactions&tid="+tid.String(), "")

@@ -97,6 +97,7 @@ type viewContext struct {
 	verdict  *Report                // the last conclusive verification, or nil
 	hosts    map[string]ClusterHost // by backend name; nil outside a cluster
 	diverged map[string]storage.TID // backends with transactions that the others lack
+	blocked  blockage
 }
 
 // accessFor returns what the page may offer to the sender of r. Without a token, the page is

@@ -21,6 +21,7 @@ type action struct {
 	Label     string
 	AriaLabel string // Label with the name, for screen readers
 	Purpose   string // shown next to a button that has no other context
+	Prefix    string // of the question and the result; see [mirrorPrefix]
 	Question  string
 	Effects   []string // what the operation does, and its consequences
 	Fields    string   // the dialog's input field: reason, days, blobs or oid
@@ -28,18 +29,18 @@ type action struct {
 	Dangerous bool     // the operation reduces redundancy or discards data
 }
 
-// questionOn returns a question about a mirror, with its name if the server has several.
-func questionOn(mirror, question string, st Status) string {
+// mirrorPrefix returns the start of a text about a mirror: its name if the server has several, or else "".
+func mirrorPrefix(mirror string, st Status) string {
 	if len(st.Mirrors) < 2 {
-		return question
+		return ""
 	}
-	return "Mirror " + plain(mirror) + ": " + question
+	return "Mirror " + plain(mirror) + ": "
 }
 
-// nameMirror applies [questionOn] to the actions on a mirror.
+// nameMirror sets the prefix of the actions on a mirror.
 func nameMirror(mirror string, actions []action, st Status) {
-	for i, a := range actions {
-		actions[i].Question = questionOn(mirror, a.Question, st)
+	for i := range actions {
+		actions[i].Prefix = mirrorPrefix(mirror, st)
 	}
 }
 
@@ -130,6 +131,7 @@ func verifyActions(m Mirror) []action {
 		a.Label, a.AriaLabel = "Stop the verification", "Stop the verification of "+plain(m.Name)
 		a.Body = Request{Cancel: true}.String()
 		a.Question, a.Effects = "Stop the verification?", []string{"Its partial results are discarded."}
+		a.Dangerous = true
 	case len(m.Membership.InSync) > 1:
 		a.Label, a.AriaLabel = "Verify", "Verify "+plain(m.Name)
 		a.Body = Request{Detach: true}.String()

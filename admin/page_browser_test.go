@@ -98,7 +98,7 @@ func (s *site) open(ctx context.Context, name, path string) (raidstorage.Storage
 	if err := s.gone[name]; err != nil {
 		return nil, err
 	}
-	store, err := filestorage.Open(ctx, path, filestorage.Options{})
+	store, err := filestorage.Open(ctx, path, filestorage.Options{BlobDir: filepath.Join(filepath.Dir(path), "blobs")})
 	if err != nil {
 		return nil, err
 	}
@@ -179,8 +179,8 @@ func (s *site) work(n int) {
 	}
 }
 
-// wantReadable fails the test where the page is wider than the window, or has text whose contrast
-// is below that of WCAG's level AA.
+// wantReadable fails the test where the page is wider than the window, a label is wider than its button,
+// or the contrast of a text is below that of WCAG's level AA.
 func (b *browser) wantReadable() {
 	b.t.Helper()
 	var faults []string
@@ -188,6 +188,11 @@ func (b *browser) wantReadable() {
 		const faults = []
 		const wide = document.documentElement.scrollWidth - innerWidth
 		if (wide > 0) faults.push('it is ' + wide + ' pixels wider than the window')
+		for (const e of document.querySelectorAll('main button, dialog button')) {
+			const text = document.createRange(), box = e.getBoundingClientRect(), padding = parseFloat(getComputedStyle(e).paddingRight)
+			text.selectNodeContents(e)
+			if (e.checkVisibility() && text.getBoundingClientRect().right > box.right - padding + 1) faults.push('it spills out of its button: ' + e.innerText)
+		}
 		const canvas = new OffscreenCanvas(1, 1).getContext('2d', { willReadFrequently: true })
 		const rgba = color => {
 			canvas.clearRect(0, 0, 1, 1)
@@ -257,6 +262,16 @@ func TestPageInABrowser(t *testing.T) {
 		"is truthful over HTTP":                pageIsTruthfulOverHTTP,
 		"is truthful over HTTPS":               pageIsTruthfulOverHTTPS,
 		"is truthful behind a reverse proxy":   pageIsTruthfulBehindProxy,
+		"keeps a view on its mirror":           pageKeepsViewOnMirror,
+		"keeps the order of the mirrors":       pageKeepsOrderOfMirrors,
+		"counts the blobs of a pack":           pageCountsBlobs,
+		"counts a blob of runzeo once":         pageCountsBlobOfRunzeoOnce,
+		"needs a deliberate confirmation":      pageNeedsDeliberateConfirmation,
+		"shows an outage after scrolling":      pageShowsOutageAfterScrolling,
+		"dates the list of transactions":       pageDatesTransactions,
+		"keeps no message beyond a restart":    pageOutlivesRestart,
+		"offers an action that has returned":   pageOffersActionAgain,
+		"waits for its own aborted estimate":   pageWaitsForAbortedEstimate,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, b.forTest(t)) })
 	}
@@ -334,6 +349,7 @@ func pagePacks(t *testing.T, b *browser) {
 	b.click("dialog button", "Verify")
 	b.awaitText(".task", "Verifying")
 	b.await("!document.querySelector('dialog').open")
+	b.awaitText(".care button", "Stop the verification")
 	b.checkLayouts("verifying")
 	held.Clear()
 	held.Release()

@@ -65,13 +65,22 @@ type consoleView struct {
 	Actions      []action
 }
 
-// Link returns the URL of a view of a mirror.
+// Link returns the URL of a view of a mirror. It names even the only mirror, because a reload may add another.
 func (v consoleView) Link(view, mirror string) string {
 	query := url.Values{"view": {view}}
-	if len(v.status.Mirrors) > 1 && mirror != "" {
+	if v.serves(mirror) {
 		query.Set("mirror", mirror)
 	}
 	return "?" + query.Encode()
+}
+
+func (v consoleView) serves(mirror string) bool {
+	return slices.ContainsFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == mirror })
+}
+
+// HasResults reports whether the view shows results that a refresh leaves as they are. Its time then stays too.
+func (v consoleView) HasResults() bool {
+	return !v.Locked && (v.Kept || v.Costly || v.Transactions != nil || v.Deletion != nil)
 }
 
 // Command returns the command line with the given arguments that acts on the selected mirror.
@@ -79,8 +88,8 @@ func (v consoleView) Command(args ...string) string { return plain(v.target.Comm
 
 // Older returns the URL that continues the search for transactions.
 func (v consoleView) Older() string {
-	query := url.Values{"view": {v.Name}, "until": {v.Transactions.Next.String()}}
-	for _, name := range []string{"mirror", "user", "grep", "since", "zone", "limit"} {
+	query := url.Values{"view": {v.Name}, "mirror": {v.Mirror}, "until": {v.Transactions.Next.String()}}
+	for _, name := range []string{"user", "grep", "since", "zone", "limit"} {
 		if value := v.Query.Get(name); value != "" {
 			query.Set(name, value)
 		}
@@ -160,7 +169,7 @@ func (s *Server) fillClients(r *http.Request, v *consoleView) *Failure {
 		if i < maxClientRows {
 			row := clientRowOf(c, list.Time)
 			if s.entry(c.Storage).mirror != nil {
-				row.Disconnect.Question = questionOn(c.Storage, row.Disconnect.Question, v.status)
+				row.Disconnect.Prefix = mirrorPrefix(c.Storage, v.status)
 			}
 			v.Clients.Rows = append(v.Clients.Rows, row)
 		}
@@ -224,10 +233,11 @@ type objectView struct {
 // Object returns the view of an oid, which may be an [OID] or its text.
 func (v consoleView) Object(mirror string, oid any) objectView {
 	o := objectView{OID: present.OID(fmt.Sprint(oid))}
-	if v.CanAct && slices.ContainsFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == mirror }) {
+	if v.CanAct && v.serves(mirror) {
 		a := pathAction(mirror)
 		a.Label, a.AriaLabel, a.Body = o.OID, "Find the path to "+o.OID, Request{OID: o.OID}.String()
-		a.Question, a.Fields, a.Effects = questionOn(mirror, "Path to "+o.OID, v.status), "", nil
+		a.Question, a.Fields, a.Effects = "Path to "+o.OID, "", nil
+		a.Prefix = mirrorPrefix(mirror, v.status)
 		o.Path = &a
 	}
 	return o

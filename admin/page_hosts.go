@@ -31,7 +31,7 @@ type hostView struct {
 	Backends []backendView
 }
 
-// clusterViewOf describes the cluster of st. mirrors is sorted worst first, and is empty except on the leader.
+// clusterViewOf describes the cluster of st. mirrors is empty except on the leader.
 func clusterViewOf(st Status, mirrors []mirrorView, clients *clientCounts) *clusterView {
 	c := st.Cluster
 	v := &clusterView{Tone: present.OK, Head: "Host " + plain(c.Leader) + " is the leader", Hosts: hostViews(c, mirrors, clients)}
@@ -43,7 +43,7 @@ func clusterViewOf(st Status, mirrors []mirrorView, clients *clientCounts) *clus
 			v.Lead += " Commits would resume without it."
 		}
 		if len(mirrors) > 0 {
-			v.Tone, v.Head = clusterHeadline(c, mirrors[0])
+			v.Tone, v.Head = clusterHeadline(c, worstMirror(mirrors))
 		}
 	case cluster.StandsBy:
 		v.Tone, v.Lead = present.Neutral, "Mirror status is unavailable here: "+plain(c.Reason)+"."
@@ -86,7 +86,7 @@ func clusterHeadline(c *Cluster, worst mirrorView) (present.Tone, string) {
 	case c.EtcdWarning != "":
 		return present.Warn, "Operational, but etcd needs attention"
 	}
-	return worst.Tone, worst.Head
+	return worst.Tone, worst.Summary
 }
 
 func hostsAreDown(names []string) string {

@@ -29,8 +29,8 @@ func tilesOf(m Mirror, st Status, sizes []sizeSample, counts *clientCounts) (all
 		} else if st.Cluster != nil {
 			clients.Note = "on the leader only"
 		}
-		if held := st.Time.Sub(s.LockedSince); s.Waiting > 0 && !s.LockedSince.IsZero() && held >= present.SlowLock {
-			clients.Tone, clients.Note = present.Bad, fmt.Sprintf("%d blocked, lock held for %s", s.Waiting, present.Duration(held))
+		if b := blockedCommits(m, st); b.waiting > 0 {
+			clients.Tone, clients.Note = present.Bad, fmt.Sprintf("%d blocked, lock held for %s", b.waiting, present.Duration(b.held))
 		}
 		all = append(all, clients, tile{
 			Label: "Conflicts",
@@ -43,6 +43,21 @@ func tilesOf(m Mirror, st Status, sizes []sizeSample, counts *clientCounts) (all
 		all = append(all, tile{Label: "Database", Value: plaintext.Size(size), Note: describeGrowth(sizes, 7*day), View: "usage"})
 	}
 	return append(all, backupTile(m.Backups))
+}
+
+// blockage describes the commits that wait for a client which has held the commit lock for long.
+type blockage struct {
+	waiting int // 0 if there is no such client
+	held    time.Duration
+}
+
+func blockedCommits(m Mirror, st Status) blockage {
+	for _, s := range st.Servers {
+		if held := st.Time.Sub(s.LockedSince); s.Name == m.Name && !s.LockedSince.IsZero() && held >= present.SlowLock {
+			return blockage{s.Waiting, held}
+		}
+	}
+	return blockage{}
 }
 
 // backupTile describes the backup that needs the most attention.

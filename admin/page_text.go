@@ -122,6 +122,10 @@ func describeRedundancy(synced []string) string {
 
 // notesOf returns the notes below the headline of a mirror.
 func notesOf(m Mirror, vc viewContext) (all []string) {
+	if b := vc.blocked; b.waiting > 0 {
+		all = append(all, fmt.Sprintf("A client has held the commit lock for %s, and %s waiting. To find it, open Clients.",
+			present.Duration(b.held), present.Count(b.waiting, "commit is", "commits are")))
+	}
 	for _, w := range pageWarnings(m) {
 		all = append(all, warningNote(w))
 	}

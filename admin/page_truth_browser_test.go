@@ -236,12 +236,12 @@ func (v visit) reportsPacks() {
 	pack("7")
 	v.awaitText(".news", "Packed: the database shrank by 0 bytes")
 	var text string
-	if v.run(&text, "return document.body.innerText"); strings.Contains(text, "were removed") || strings.Contains(text, "disk space until") {
+	if v.run(&text, "return document.body.innerText"); strings.Contains(text, "were removed") || strings.Contains(text, "previous files") {
 		v.t.Errorf("after a pack that has removed nothing:\n%s", text)
 	}
 	v.site.work(1)
 	pack("0")
-	v.awaitText(".news", "the previous files take disk space until the next pack")
+	v.awaitText(".news", "back only when the previous files are deleted")
 }
 
 func (v visit) waitsForDisable() {

@@ -83,6 +83,7 @@ func (s *Server) fillUsage(_ *http.Request, v *consoleView) *Failure {
 			AriaLabel: "Stop the scan",
 			Question:  "Stop the scan?",
 			Effects:   []string{"Its partial results are discarded."},
+			Dangerous: true,
 		}
 	}
 	if state.Last != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"net/url"
 	"path/filepath"
 	"slices"
 	"time"
@@ -23,9 +24,11 @@ type pageView struct {
 	Build   string // the script reloads the whole page when this changes
 	Time    time.Time
 	Title   string
+	Target  string // the ID of the mirror whose problem is the title, if there are several
 	Tone    present.Tone
 	Access  access
-	Mirrors []mirrorView
+	Mirrors []mirrorView // by name, so that none moves when its condition changes
+	Others  []mirrorView // those with a problem that the title does not name
 	View    consoleView
 	Served  []Served     // the storages that are not mirrors
 	Cluster *clusterView // nil on a standalone server
@@ -45,10 +48,12 @@ const (
 
 type mirrorView struct {
 	Key       string // the exact name
+	ID        string // of its section
 	Name      string
 	Condition string // as the commands print it
 	Tone      present.Tone
 	Head      string // the headline
+	Summary   string // the headline outside its section
 	Lead      string // the sentence below the headline
 	Notes     []string
 	Backends  []backendView
@@ -105,7 +110,6 @@ func (s *Server) view(r *http.Request) pageView {
 		Host:   plain(s.host),
 		Build:  s.assets.build,
 		Time:   st.Time,
-		Tone:   present.OK,
 		Access: access,
 		View:   s.consoleViewOf(r, st, access),
 	}
@@ -121,7 +125,7 @@ func (s *Server) view(r *http.Request) pageView {
 		}
 		view := mirrorViewOf(m, viewContext{
 			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: entry.history.verdictFor(m),
-			diverged: entry.mirror.Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
+			diverged: entry.mirror.Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster), blocked: blockedCommits(m, st),
 		})
 		if entry.isClosed() {
 			view.showClosed(m.Reason)
@@ -142,15 +146,16 @@ func (s *Server) view(r *http.Request) pageView {
 		for _, b := range view.Backends {
 			nameMirror(m.Name, b.Actions, st)
 		}
-		if len(v.Mirrors) == 0 || view.Tone.Compare(v.Tone) > 0 {
-			v.Tone, v.Title = view.Tone, view.Head
+		if view.Summary = view.Head; view.Tone != present.OK {
+			view.Summary = mirrorPrefix(m.Name, st) + view.Head
 		}
 		v.Mirrors = append(v.Mirrors, view)
 	}
-	slices.SortStableFunc(v.Mirrors, func(a, b mirrorView) int { return b.Tone.Compare(a.Tone) })
 	if len(v.Mirrors) == 0 {
 		v.Tone, v.Title = present.Neutral, "No mirror"
 	} else {
+		worst := worstMirror(v.Mirrors)
+		v.Tone, v.Title = worst.Tone, worst.Summary
 		for _, note := range st.Notes {
 			v.Mirrors[0].Notes = append(v.Mirrors[0].Notes, sentence(note))
 		}
@@ -159,8 +164,27 @@ func (s *Server) view(r *http.Request) pageView {
 		v.Cluster = clusterViewOf(st, v.Mirrors, clients)
 		v.Tone, v.Title = v.Cluster.Tone, v.Cluster.Head
 	}
+	v.linkProblems()
 	s.addStartup(&v, st)
 	return v
+}
+
+// worstMirror returns the first of the mirrors that need the most attention. There must be one.
+func worstMirror(all []mirrorView) mirrorView {
+	return slices.MaxFunc(all, func(a, b mirrorView) int { return a.Tone.Compare(b.Tone) })
+}
+
+// linkProblems sets Target and Others, because the section of a mirror may be far below the top.
+func (v *pageView) linkProblems() {
+	for _, m := range v.Mirrors {
+		switch {
+		case len(v.Mirrors) == 1, m.Tone == present.OK:
+		case m.Summary == v.Title:
+			v.Target = m.ID
+		default:
+			v.Others = append(v.Others, m)
+		}
+	}
 }
 
 // showClosed replaces the advice on the backends, which cannot help a closed mirror.
@@ -175,6 +199,7 @@ func (v *mirrorView) showClosed(reason string) {
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	v := mirrorView{
 		Key:         m.Name,
+		ID:          "mirror-" + url.QueryEscape(m.Name),
 		Name:        plain(m.Name),
 		Condition:   m.Condition,
 		Schedule:    m.PackSchedule,
@@ -196,6 +221,9 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	}
 	if len(caveats) > 0 && v.Tone != present.OK { // the headline is about a backend
 		v.Notes = append(v.Notes, sentence(present.Join(caveats)))
+	}
+	if vc.blocked.waiting > 0 {
+		caveats = slices.Insert(caveats, 0, "a client blocks commits")
 	}
 	for _, b := range m.Backends {
 		v.Backends = append(v.Backends, backendViewOf(m, b, vc))

@@ -147,10 +147,10 @@ func (b *browser) awaitText(selector, text string) {
 	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.checkVisibility() && e.innerText.includes(%q))", selector, text))
 }
 
-// click clicks the first visible element with this text, as a user would.
+// click clicks the first visible element with this text once it is enabled, as a user would.
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
-	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.innerText.trim() === %q && e.checkVisibility())", selector, text))
+	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.innerText.trim() === %q && e.checkVisibility() && !e.disabled)", selector, text))
 	var element map[string]string
 	b.run(&element, `return [...document.querySelectorAll(arguments[0])].find(e => e.innerText.trim() === arguments[1] && e.checkVisibility())`, selector, text)
 	for _, id := range element {

@@ -7,11 +7,14 @@ const part = selector => dialog.querySelector(selector)
 const patience = 1500 // how long to wait for a rejection; later results appear on the page
 const withProgress = ['pack', 'promote', 'recover', 'usage', 'verify'] // the dialog waits for all other operations
 const longest = 10000 // how long the server may take to accept a request
+const reading = 1000 // how long a destructive question cannot be confirmed, so that a double tap does not
 const usualDays = 7 // proposed unless the mirror has a retention
 const late = 'late' // the abort reason of a request that was not accepted in time
 let button, asking = false, look
 let place // the element that contains, or contained, the button
 let fading
+let unread = null // the timer during which the question cannot be confirmed
+let edited = false // whether the user has changed a field of the question
 let question = 0 // incremented each time the dialog opens
 let counting = null // aborts the estimate or the search for a path that is in progress
 
@@ -34,6 +37,11 @@ export function watchButtons(changed) {
 		enterEstimates(true)
 		estimate()
 	})
+	document.addEventListener('keydown', guardEnter)
+	form.addEventListener('input', () => {
+		edited = true
+		allowConfirming()
+	})
 	form.elements.days.addEventListener('input', dropEstimate)
 	dialog.addEventListener('close', () => {
 		if (dialog.open) return // the event is queued, and a busy browser handles the next key or click first
@@ -41,6 +49,24 @@ export function watchButtons(changed) {
 		counting?.abort()
 		if (!button.isConnected) place.focus({ preventScroll: true }) // the operation has removed the button
 	})
+}
+
+// guardEnter keeps the key that has opened a question from confirming it. The focus starts in the first field,
+// where Enter confirms a destructive question only after an edit.
+function guardEnter(e) {
+	if (e.key !== 'Enter') return
+	if (e.repeat) {
+		e.preventDefault()
+	} else if (e.target.matches('dialog input') && 'grave' in button.dataset && !edited) {
+		e.preventDefault()
+		part('.close').focus()
+	}
+}
+
+function allowConfirming() {
+	clearTimeout(unread)
+	unread = null
+	renewQuestion()
 }
 
 // enterEstimates selects what Enter does in a field, so that it continues the action that has asked for the token.
@@ -61,17 +87,20 @@ function dropEstimate() {
 export function renewQuestion() {
 	if (!asking || button.dataset.op === 'path') return
 	const now = [...document.querySelectorAll('main button[data-op]')].find(b => b.dataset.key === button.dataset.key)
-	part('.do').disabled = !now || counting !== null
+	part('.do').disabled = !now || counting !== null || unread !== null
+	part('.gone').hidden = Boolean(now)
 	if (now) {
 		button = now
 		says(now)
-	} else {
-		tell('bad', 'This action is no longer available. Close this dialog to see the current status.')
 	}
 }
 
 function open(b) {
 	counting?.abort()
+	counting = null
+	clearTimeout(unread)
+	unread = 'grave' in b.dataset ? setTimeout(allowConfirming, reading) : null
+	edited = false
 	button = b
 	place = b.closest('[tabindex]')
 	asking = true
@@ -84,7 +113,9 @@ function open(b) {
 		show(label, b.dataset.fields === label.dataset.field || label.dataset.field === 'token' && needsToken())
 	}
 	tell('', '')
-	part('.do').hidden = part('.do').disabled = false
+	part('.gone').hidden = true
+	part('.do').hidden = false
+	part('.do').disabled = unread !== null
 	part('.do').textContent = b.dataset.op === 'path' ? 'Find' : b.textContent
 	part('.estimate').hidden = b.dataset.op !== 'pack'
 	part('.estimate').disabled = false
@@ -100,7 +131,7 @@ function show(label, yes) {
 }
 
 function says(b) {
-	part('#ask-title').textContent = b.dataset.ask
+	part('#ask-title').textContent = b.dataset.prefix + b.dataset.ask
 	paragraphs(part('.says'), b.dataset.says.split('\n'))
 }
 
@@ -118,8 +149,8 @@ function tell(tone, ...texts) {
 function needsToken() { return $('main').dataset.acts === 'token' && !hasToken() }
 
 async function act() {
-	const { op, mirror, copy, fields, route } = button.dataset
-	const name = button.textContent, input = form.elements
+	const { op, mirror, copy, fields, route, prefix } = button.dataset
+	const name = prefix + button.textContent, input = form.elements
 	const body = JSON.parse(button.dataset.body ?? '{}')
 	if (copy) body.backend = decodeURIComponent(copy)
 	if (fields === 'reason' && input.reason.value.trim()) body.reason = input.reason.value.trim()
@@ -160,7 +191,7 @@ async function act() {
 	}
 	if (goesOn) return // the page shows the progress and the result
 	const end = await answer
-	const text = end.freed_bytes === undefined ? end.text : `the database shrank by ${size(end.freed_bytes)}`
+	const text = end.freed_bytes === undefined ? end.text : `the database shrank by ${saving(end.freed_bytes, end.freed_blob_bytes, end.retained_bytes)}`
 	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, advice(end)].filter(Boolean).join(' '))
 	look()
 }
@@ -184,14 +215,26 @@ async function query(op, body, waiting) {
 	if (!token.disabled) keepToken(token.value.trim())
 	const mine = counting = new AbortController()
 	part('.do').disabled = part('.estimate').disabled = true
-	tell('', waiting)
-	const end = await ask(`mirrors/${button.dataset.mirror}/${op}`, body, mine)
+	const end = await askInTurn(`mirrors/${button.dataset.mirror}/${op}`, body, mine, waiting)
 	if (counting === mine) counting = null
 	if (mine.signal.aborted && mine.signal.reason !== late) return
 	part('.do').disabled = part('.estimate').disabled = false
+	renewQuestion()
 	if (end.status === 401) return askToken()
 	if (end.failure) return tell('bad', end.failure.text, end.failure.hint)
 	return end
+}
+
+// askInTurn repeats a query while the server runs another of its kind. That is usually one that this page has
+// aborted, and that has not stopped yet.
+async function askInTurn(path, body, order, waiting) {
+	tell('', waiting)
+	for (let pause = 250; ; pause = Math.min(2 * pause, longest)) {
+		const end = await ask(path, body, order, status => { if (status === 200) tell('', waiting) })
+		if (end.status !== 409) return end
+		tell('', 'Waiting for an earlier request to end.')
+		await new Promise(done => setTimeout(done, pause))
+	}
 }
 
 // findPath shows the steps from the root to an object.
@@ -226,10 +269,16 @@ async function findPath() {
 async function estimate() {
 	const end = await query('pack', { days: form.elements.days.valueAsNumber, dry_run: true }, 'Estimating. This may take several minutes and changes no data.')
 	if (!end) return
-	const { revisions, objects, bytes, kept, unreadable } = end.estimate
+	const { revisions, objects, bytes, blob_bytes, retained_bytes, kept, unreadable } = end.estimate
 	const spared = unreadable ? ` The references of storage ${unreadable} cannot be read, so no garbage would be removed.`
 		: Object.entries(kept ?? {}).map(([name, n]) => ` Objects kept for storage ${name}: ${n.toLocaleString()}.`).join('')
-	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and shrink the database by ${size(bytes)}.${spared}`, advice(end))
+	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and shrink the database by ${saving(bytes, blob_bytes, retained_bytes)}.${spared}`, advice(end))
+}
+
+// saving describes what a pack removes, as present.PackSaving does on the server.
+function saving(data, blobs = 0, retained = 0) {
+	return size(data + blobs) + (blobs ? `, including ${size(blobs)} of blobs` : '') +
+		(retained ? `; the disk gets ${size(retained)} back only when the previous files are deleted, at the latest by the next pack` : '')
 }
 
 export function size(n) {
@@ -251,24 +300,29 @@ function askToken() {
 	tell('bad', 'Invalid admin token.')
 }
 
-// ask sends a request and returns the last line of the response. It calls taken at the first line.
+// ask sends a request and returns the last line of the response. It calls taken with the status at the first line.
 // It aborts a request that is not accepted soon: a browser with too many open requests would queue
 // it, and might send it hours later.
 async function ask(path, body, order, taken) {
 	const timer = setTimeout(() => order.abort(late), longest)
+	const failed = (text, hint) => ({ text, failure: { text, hint } })
+	const check = 'This page does not repeat the request. Check the status before you retry.'
+	let accepted = false
 	try {
-		return await send(path, body, order.signal, () => {
+		const end = await send(path, body, order.signal, status => {
 			clearTimeout(timer)
-			taken?.()
+			accepted = status === 200
+			taken(status)
 		})
+		// The server's own text is about the present, and this one may stay on the page after a restart.
+		return end.failure?.kind === 'closed' ? failed('the server canceled the operation, as it does when it shuts down', check) : end
 	} catch {
 		clearTimeout(timer)
 		if (order.signal.reason === late) {
-			const text = `the server did not respond within ${longest / 1000} seconds, so the request was canceled`
-			return { text, failure: { text, hint: 'If the server did receive the request, this page will show the result. Close other tabs that show this page before you retry.' } }
+			return failed(`the server did not respond within ${longest / 1000} seconds, so the request was canceled`,
+				'It may have received the request, so check the status. Close other tabs that show this page before you retry.')
 		}
-		const text = 'the response from the server was incomplete'
-		return { text, failure: { text, hint: 'This page will show the result when the server is reachable again.' } }
+		return failed(accepted ? 'the connection was lost before the result arrived' : 'the server did not answer the request', check)
 	}
 }
 
@@ -277,9 +331,9 @@ async function send(path, body, signal, taken) {
 	const answer = await fetch(path, { method: 'POST', headers, body: JSON.stringify(body), signal })
 	const lines = answer.body.pipeThrough(new TextDecoderStream()).getReader()
 	let rest = '', last = null
-	for (;;) {
+	for (let first = true; ; first = false) {
 		const { value, done } = await lines.read()
-		taken()
+		if (first) taken(answer.status)
 		rest += value ?? ''
 		const all = rest.split('\n')
 		rest = all.pop()

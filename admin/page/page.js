@@ -13,6 +13,7 @@ let refusal = '' // the server's answer to the last token
 document.documentElement.classList.add('script')
 watchButtons(look)
 localize(document)
+keepMirror()
 look()
 // A hidden page sends no requests. A laptop that wakes up refreshes at once.
 document.addEventListener('visibilitychange', look)
@@ -33,6 +34,14 @@ document.addEventListener('submit', e => {
 	e.target.reset()
 	look()
 })
+
+// keepMirror puts the mirror that the server has chosen into the URL, because a reload can change the default.
+function keepMirror() {
+	const url = new URL(location), mirror = new URL($('nav [aria-current]').href).searchParams.get('mirror')
+	if (!mirror || url.searchParams.get('mirror')) return
+	url.searchParams.set('mirror', mirror)
+	history.replaceState(null, '', url)
+}
 
 // address returns the URL for a refresh. A search is not repeated: its results stay as they are.
 function address() {
@@ -58,6 +67,7 @@ async function look() {
 		forgetRefusedToken(main.querySelector('.unlock .answer'))
 		const place = document.activeElement.closest('main [tabindex]')
 		renew($('main'), main)
+		keepMirror()
 		if (document.activeElement === document.body) place?.focus({ preventScroll: true })
 		document.title = main.dataset.title
 		$('link[rel=icon]').href = `page/${main.dataset.tone}.svg`
