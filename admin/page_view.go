@@ -146,7 +146,8 @@ func (s *Server) view(r *http.Request) pageView {
 		for _, b := range view.Backends {
 			nameMirror(m.Name, b.Actions, st)
 		}
-		if view.Summary = view.Head; view.Tone != present.OK {
+		view.Summary = view.Head
+		if view.Tone != present.OK {
 			view.Summary = mirrorPrefix(m.Name, st) + view.Head
 		}
 		v.Mirrors = append(v.Mirrors, view)

@@ -6,7 +6,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,11 +18,17 @@ type Sample struct {
 	err  error // why size is unknown
 }
 
-// Take returns the current state of m.
-func Take(ctx context.Context, m *raidstorage.Mirror) Sample {
+// Mirror is what [Take] needs of a mirror.
+type Mirror interface {
+	Size(ctx context.Context) (objects, bytes int64, err error)
+	AskRoom(ctx context.Context, backend string, countBlobs bool) (storage.Room, error)
+}
+
+// Take returns the current state of m, and of its in-sync backends.
+func Take(ctx context.Context, m Mirror, inSync []string) Sample {
 	s := Sample{Backends: make(map[string]storage.Room)}
 	_, s.size, s.err = m.Size(ctx)
-	for _, name := range m.Status().Membership.InSync {
+	for _, name := range inSync {
 		if usage, err := m.AskRoom(ctx, name, false); err == nil {
 			s.Backends[name] = usage
 		}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
-	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // The database has two revisions of one blob, and each has a file of these many bytes.
@@ -26,9 +25,10 @@ const (
 func Write(t testing.TB, path, blobDir string) (live string) {
 	t.Helper()
 	const blobRecord = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
+	const rootRecord = "cpersistent.mapping\nPersistentMapping\n.(C\x08\x00\x00\x00\x00\x00\x00\x00\x01Qt." // refers to the blob
 	const first = storage.TID(0x03f0_0000_0000_0000)
 	w := writer{file: []byte("FS30"), current: make(map[storage.OID]int)}
-	w.transaction(first, 0, storagetest.Pickled("root", 1))
+	w.transaction(first, 0, rootRecord)
 	var err error
 	for i, size := range []int{OldSize, LiveSize} {
 		tid := first + 1 + storage.TID(i)
