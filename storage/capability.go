@@ -229,6 +229,9 @@ type Room struct {
 	PackWarning string `json:",omitempty"`
 	// PackWarningIsRoutine means that PackWarning needs no action, as with the blob files that a crash has left.
 	PackWarningIsRoutine bool `json:",omitempty"`
+	// PackedBlobs is the size of the blobs that packs have removed since the storage was opened.
+	// RetainedBlobs is the part that they have moved to the old files instead of deleting it.
+	PackedBlobs, RetainedBlobs int64 `json:",omitempty"`
 }
 
 // OldFile is a file or directory that can still hold data which a storage has lost to a pack, a restore

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/packsize"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -249,6 +250,7 @@ func (r *runner) obstacle(st raidstorage.Status, through storage.TID) string {
 func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 	s, start := r.state, time.Now()
 	_, before, sizeErr := r.Mirror.Size(ctx)
+	unpacked := packsize.Take(ctx, r.Mirror, st.Membership.InSync)
 	run.Started = r.Clock().UTC()
 	running := Status{State: StateRunning, Started: run.Started}
 	if sizeErr == nil && s.Size > 0 {
@@ -269,8 +271,8 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 	switch busy, isBusy := errors.AsType[*storage.BusyError](err); {
 	case err == nil:
 		s.Took, s.Size = time.Since(start), before
-		if _, after, err := r.Mirror.Size(ctx); err == nil && sizeErr == nil {
-			run.Freed = max(0, before-after) // concurrent commits may have added data
+		if saving := packsize.Between(unpacked, packsize.Take(ctx, r.Mirror, st.Membership.InSync)); saving != nil {
+			run.Freed = saving.Data + saving.Blobs
 		}
 		if unknown := siblings.Of(r.Mirror).LastUnknown(); unknown != nil {
 			if run.Reason != "" {

@@ -54,7 +54,7 @@ func (c *copier) writeRange(ctx context.Context, w *logcopy.Writer, after, throu
 			c.written = &written{after: after}
 		}
 		c.written.add(txn.TID, txn.digest)
-		c.count(txn.TID, txn.Weight(), txn.progress)
+		c.count(txn.TID, txn.size, txn.progress)
 	})
 	err := c.stageRange(ctx, after, through, w, p)
 	return cmp.Or(p.close(), err)
@@ -80,6 +80,7 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		if err := c.checkPython(txn); err != nil {
 			return err
 		}
+		start := done
 		done += logcopy.MetaWeight(txn.Meta)
 		blobs := c.result.Blobs
 		staged, err := w.Stage(ctx, d.observe(c.guardBlobs(txn, &done)))
@@ -90,12 +91,13 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		if err := c.noteBlobs(txn.Meta, d); err != nil {
 			return errors.Join(err, staged.Abort(ctx))
 		}
-		digest, _ := d.finish(txn.Meta, nil)
+		digest, blobBytes := d.finish(txn.Meta, nil)
 		fraction := 0.0
 		if size > 0 {
 			fraction = min(1, float64(done)/float64(size))
 		}
-		if err := p.add(stagedTxn{Staged: staged, digest: digest, progress: fraction, hasBlobs: c.result.Blobs > blobs}); err != nil {
+		next := stagedTxn{Staged: staged, digest: digest, size: done - start + blobBytes, progress: fraction, hasBlobs: c.result.Blobs > blobs}
+		if err := p.add(next); err != nil {
 			return err
 		}
 	}
@@ -116,6 +118,7 @@ func (c *copier) count(tid storage.TID, bytes int64, done float64) {
 func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Transaction {
 	out := *txn
 	out.Records = func(yield func(storage.Record, error) bool) {
+		counted := make(map[storage.OID]bool) // runzeo writes two records for each blob
 		for rec, err := range txn.Records {
 			*done += logcopy.RecordWeight(len(rec.Data), rec.DataTID)
 			switch {
@@ -129,7 +132,7 @@ func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Tran
 					rec.OpenBlob = c.ChooseBlob(rec)
 				}
 				rec.OpenBlob = c.reuse(txn.Meta, rec)
-				rec.OpenBlob = c.guardBlob(rec)
+				rec.OpenBlob = c.guardBlob(rec, counted)
 			case pickleref.Encoded(rec.Data):
 				c.warnEncoded()
 			case !pickleref.IsBlob(rec.Data):
@@ -168,13 +171,12 @@ func (c *copier) warnEncoded() {
 	c.Warn(fmt.Sprintf("%v has encrypted or encoded records, which do not show whether they need a blob: %s", c.Source, consequence))
 }
 
-func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadCloser, error) {
-	counted := false
+func (c *copier) guardBlob(rec storage.Record, counted map[storage.OID]bool) func(context.Context) (io.ReadCloser, error) {
 	return func(ctx context.Context) (io.ReadCloser, error) {
 		blob, err := c.openBlob(ctx, rec)
 		switch {
-		case err == nil && !counted:
-			counted = true
+		case err == nil && !counted[rec.OID]:
+			counted[rec.OID] = true
 			c.result.Blobs++
 		case !errtype.Is[*storage.NotFoundError](err):
 		case c.AllowMissingBlobs || c.Source.Kind == location.Archive: // which knows that the blob was lost
