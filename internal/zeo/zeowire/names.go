@@ -75,7 +75,8 @@ const BlobFlags = "raidstorage_blob_flags"
 
 // IntactRecords is a method of package zeoserver, which offers it under the same key in the reply to
 // get_info. Its argument is the id of a transaction iterator. Reading the records of that iterator then
-// fails if a pack has changed their transaction since its header was sent.
+// fails if a pack may have removed one of their blobs. Up to release 0.10.0, only such an iterator fails at all if
+// a pack has changed the transaction since its header was sent.
 const IntactRecords = "raidstorage_intact_records"
 
 // HeadersOnly is offered and called like [IntactRecords]. The iterator then does not read whole transactions
