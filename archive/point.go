@@ -91,12 +91,13 @@ func (p *Point) summarize(ctx context.Context, present func(storage.TID, blobRef
 		}
 		sum.Transactions++
 		sum.Bytes += fileSize(e)
-		counted := make(map[string]bool) // runzeo writes two records for each blob
+		counted := make(map[blobRef]bool) // runzeo writes two records for each blob
 		for _, ref := range e.Blobs {
-			if counted[ref.OID] {
+			blob := blobRef{OID: ref.OID, Key: ref.Key} // each record was read on its own, so their keys can differ
+			if counted[blob] {
 				continue
 			}
-			counted[ref.OID] = true
+			counted[blob] = true
 			sum.Blobs++
 			sum.BlobBytes += ref.Size
 			if ref.Key == "" {
