@@ -11,13 +11,14 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// holdEnter sends the events of a key that is held down.
+// holdEnter holds the key down on a button, for longer than its question cannot be confirmed.
 func (b *browser) holdEnter() {
 	b.t.Helper()
 	for i := range 6 {
 		b.devtools("Input.dispatchKeyEvent", map[string]any{
 			"type": "keyDown", "key": "Enter", "code": "Enter", "text": "\r", "windowsVirtualKeyCode": 13, "autoRepeat": i > 0,
 		}, nil)
+		b.await("!document.querySelector('dialog .do').disabled || window.sent")
 	}
 	b.devtools("Input.dispatchKeyEvent", map[string]any{"type": "keyUp", "key": "Enter", "code": "Enter", "windowsVirtualKeyCode": 13}, nil)
 }
