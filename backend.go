@@ -88,7 +88,6 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		a.Placement = b.placementRequest(by)
 		a.Found = found
 		a.BelowCodec = m.belowCodec
-		a.Inspect = by == byStartup && b.isOnlyInspected()
 		a.Disks = m.disks
 	})
 	type opened struct {

@@ -92,9 +92,6 @@ func (st *startup) run(ctx context.Context) error {
 		if snap.session != nil {
 			snap.session.replica.RememberFingerprints(false)
 		}
-		if snap.backend.isOnlyInspected() {
-			_ = snap.backend.close() // a recovery needs a storage that writes; close logs its errors
-		}
 	}
 	st.trustServing(ctx, st.forced || record.Epoch == 0 && len(m.cfg.Force) > 0)
 	m.setInitialStates()
@@ -207,11 +204,6 @@ func (b *backend) expecting(ctx context.Context) context.Context {
 		return ctx
 	}
 	return opening.WithMustExist(ctx, true)
-}
-
-// isOnlyInspected reports whether a start opens b only to look for commits that the others lack (rule S11).
-func (b *backend) isOnlyInspected() bool {
-	return b.entry().Disabled && !slices.Contains(b.m.cfg.Force, b.cfg.Name)
 }
 
 func (m *Mirror) names() []string {

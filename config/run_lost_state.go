@@ -17,7 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
@@ -30,7 +29,7 @@ import (
 func (m *Mirror) marking(open openFunc, path string, logger *slog.Logger) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
 		s, err := open(ctx)
-		if err == nil && !openargs.Of(ctx).Inspect && statedir.HasRecord(m.StateDir) {
+		if err == nil && statedir.HasRecord(m.StateDir) {
 			migrate.MarkMirrored(path, logger)
 		}
 		return s, err

@@ -238,7 +238,7 @@ func skipPrefetchedOIDs(ctx context.Context, s storage.Storage) {
 }
 
 func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
-	if f.MakeDirs && !storage.MustExist(ctx) && !openargs.Of(ctx).Inspect {
+	if f.MakeDirs && !storage.MustExist(ctx) {
 		if err := makeDir(filepath.Dir(f.Path), 0o700); err != nil {
 			return nil, err
 		}

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
@@ -43,12 +42,6 @@ func Backend(name, path string, opts Options) storage.Backend {
 			opts.MustExist = true
 			if err := requireBlobDir(path, opts.BlobDir); err != nil {
 				return nil, err
-			}
-		}
-		if args.Inspect {
-			opts.ReadOnly = true
-			if err := logfile.CheckUnlocked(path); err != nil { // its commits belong to the program that is using it
-				return nil, publicLockError(err)
 			}
 		}
 		s, err := Open(ctx, path, opts)

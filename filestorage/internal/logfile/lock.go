@@ -57,19 +57,6 @@ func lockFile(path, like string) (*os.File, error) {
 	return f, nil
 }
 
-// CheckUnlocked returns a [LockedError] if a writer has the data file at path open. It changes no file.
-func CheckUnlocked(path string) error {
-	f, err := os.OpenFile(path+LockSuffix, os.O_RDWR, 0) // NFS locks only a file that is open for writing
-	if err != nil {
-		return nil // without a lock file, there is no sign of a writer
-	}
-	defer f.Close()
-	if err := osfile.Lock(f); errors.Is(err, syscall.EWOULDBLOCK) {
-		return &LockedError{Path: f.Name(), Err: err}
-	}
-	return nil
-}
-
 // LockedSince returns when a writer has last opened the data file at path, or the zero time if that is unknown.
 func LockedSince(path string) time.Time {
 	info, err := os.Stat(path + LockSuffix)

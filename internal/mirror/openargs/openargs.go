@@ -41,8 +41,6 @@ type Args struct {
 	Peers heal.Peers
 	// BelowCodec means that the storage is meant to hold encoded records.
 	BelowCodec bool
-	// Inspect means that the owner only reads the log, and that the files may be in other use. The storage changes none.
-	Inspect bool
 	// OnDamage receives the damaged transactions that the storage indexes or packs. It must not block.
 	OnDamage func(tid uint64)
 
