@@ -138,7 +138,9 @@ func (w *wiretap) listing(t *testing.T) []string {
 			w.add("handshake: host: failed %sTEXT", regexp.MustCompile(`^(held|restored): `).FindString(rest))
 		case word == "ok" && rest != "":
 			for _, capability := range strings.Fields(rest)[1:] {
-				w.add("handshake: host: ok NAME %s", regexp.MustCompile(`^blobs=.+`).ReplaceAllString(capability, "blobs=ID"))
+				capability = regexp.MustCompile(`^blobs=.+`).ReplaceAllString(capability, "blobs=ID")
+				capability = regexp.MustCompile(`^release=\d+\.\d+\.\d+$`).ReplaceAllString(capability, "release=NUMBER")
+				w.add("handshake: host: ok NAME %s", capability)
 			}
 			w.listZEO(t, leader, host)
 		case strings.HasSuffix(request, " peers"): // the host calls the leader
