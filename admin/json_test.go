@@ -25,7 +25,7 @@ func taggedStructs() map[reflect.Type]reflect.Value {
 	all := make(map[reflect.Type]reflect.Value)
 	for _, root := range []any{
 		&raidstorage.Status{}, &raidstorage.Difference{}, &raidstorage.Marks{}, &raidstorage.Note{}, &storage.Room{},
-		&archive.Status{}, &archive.ExpireReport{}, &archive.Timeline{}, &archive.VerifyReport{},
+		&storage.PackEstimate{}, &archive.Status{}, &archive.ExpireReport{}, &archive.Timeline{}, &archive.VerifyReport{},
 		&admin.Status{}, &admin.Message{}, &admin.Request{}, &admin.Clients{}, &admin.Conflicts{}, &admin.Transactions{},
 		&admin.UsageState{},
 	} {

@@ -41,8 +41,12 @@ func TestPackAndItsEstimateCountBlobs(t *testing.T) {
 			dir := t.TempDir()
 			opts := filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), PackDropOld: c.dropOld}
 			if c.otherVolume {
-				if err := os.Symlink(testutil.MemoryDir(t), opts.BlobDir); err != nil {
+				volume := testutil.MemoryDir(t)
+				if err := os.Symlink(volume, opts.BlobDir); err != nil {
 					t.Fatal(err)
+				}
+				if os.Rename(t.TempDir(), filepath.Join(testutil.MemoryDir(t), "probe")) == nil { // there is only one volume
+					c.retained = dropped
 				}
 			}
 			s := openFor(t, filepath.Join(dir, "Data.fs"), opts)
