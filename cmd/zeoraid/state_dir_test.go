@@ -21,6 +21,7 @@ func (s runbookSite) serveWithStateOnDisk2() {
 		section, archive := "<raidstorage "+mirror+">", s.root+"/archive-"+mirror
 		s.edit(section, section+"\n<backup offsite>\nurl "+archive+"\ninterval 10ms\n</backup>")
 		expectOutput(s.t, exitClean, "created", "backup", "init", archive)
+		must(s.t, os.Remove(s.dir(mirror, 1)+"/Data.fs.notes")) // the new state directory has not been lost
 	}
 	s.start()
 	s.awaitBackups()

@@ -58,6 +58,8 @@ func intendedDifferences() []intendedDifference {
 			sameOutcome("[]", `vote(store(PAGE, T3), extension={"day": datetime.date(2020, 1, 1)})`)},
 		{"The server refuses a [pack time in the future](#pack-times).",
 			sameOutcome(refused, `s.pack(time.time() + 86400)`)},
+		// The table has no concurrent pack. The tests of package zeoserver cover this.
+		{"An iterator that a pack overtakes raises `Unsupported`, or continues with packed transactions. That of `runzeo` keeps reading the old file.", nil},
 		// The table has no restart and no ZEO backend. The tests of rules C9 and K6 cover these.
 		{"Each start of a mirror that has data skips 262,144 oids, because clients may have prefetched them from another server.", nil},
 		{"If a backend is a ZEO server, a pack to the present can add a transaction that rewrites the root object unchanged.", nil},

@@ -138,7 +138,11 @@ func TestBlobThatDecaysBelowAnEncryptingWrapperIsReadElsewhere(t *testing.T) {
 					wantSame(t, fmt.Sprint("read ", i, " is intact"), got == want, true)
 				}
 				wantStates(t, d.m, "b1", "b2")
-				d.wantWarningKinds(raidstorage.WarningDamage)
+				if _, err := raidstorage.Can[raidstorage.Historian](d.m); err != nil { // the opaque wrapper hides it
+					d.wantWarningKinds("capabilities-lost " + raidstorage.WarningDamage)
+				} else {
+					d.wantWarningKinds(raidstorage.WarningDamage)
+				}
 			})
 		})
 	}

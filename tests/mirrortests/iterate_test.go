@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -422,8 +423,8 @@ func (s *torn) tear(records iter.Seq2[raidstorage.Record, error]) iter.Seq2[raid
 	}
 }
 
-// Another backend resumes at the same record, although a pack has removed earlier records.
-func TestRecordsResumeOnABackendThatWasPackedMeanwhile(t *testing.T) {
+// A backend that a pack has reached meanwhile may lack any of the remaining records.
+func TestRecordsDoNotResumeOnABackendThatWasPackedMeanwhile(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		b1 := &torn{}
@@ -440,7 +441,7 @@ func TestRecordsResumeOnABackendThatWasPackedMeanwhile(t *testing.T) {
 			}
 		}
 		log, err := storagetest.Log(t.Context(), m)
-		if err != nil || len(log) != 2 || len(log[0].Records) != 2 || log[0].Records[1].Data != "current" {
+		if !errors.Is(err, loadhint.ErrPacked) {
 			t.Errorf("the log is %v, %v", log, err)
 		}
 	})
