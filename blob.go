@@ -28,7 +28,7 @@ import (
 
 // blobSpool holds a blob in a temporary file, for several concurrent readers.
 type blobSpool struct {
-	file   *tempdir.File // nil if the spool does not own the file
+	file   io.Closer // nil if the spool does not own the file
 	bytes  *io.SectionReader
 	copies *blobCopies            // nil until the blob is staged
 	damage *heal.DamagedBlobError // has ended the blob; usually nil
@@ -54,6 +54,9 @@ func appendBlob(ctx context.Context, f *tempdir.File, blob io.Reader) (size int6
 }
 
 func newBlobSpool(ctx context.Context, cfg *Config, blob io.Reader) (*blobSpool, error) {
+	if spool := borrowUpload(blob); spool != nil {
+		return spool, nil
+	}
 	f, err := cfg.tempFile()
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
@@ -92,6 +93,11 @@ func (c *decayCheck) Read(p []byte) (int, error) {
 		c.q.decayed = c.s
 	}
 	return 0, errDecayed
+}
+
+// Seek implements [io.Seeker], as [readers.Seek] does.
+func (c *decayCheck) Seek(offset int64, whence int) (int64, error) {
+	return readers.Seek(c.ReadCloser, offset, whence)
 }
 
 // isUnchangedBy reports whether s is known to return the blob as its file has it.

@@ -335,4 +335,6 @@ func readBlob(ctx context.Context, r io.Reader) (*[]byte, error) {
 	return &content, err
 }
 
-func openBlob(content *[]byte) io.ReadCloser { return io.NopCloser(bytes.NewReader(*content)) }
+func openBlob(content *[]byte) io.ReadCloser {
+	return readers.Preloaded{Reader: bytes.NewReader(*content)}
+}

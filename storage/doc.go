@@ -6,8 +6,8 @@
 //
 // A storage keeps every revision of every object. An object is opaque data with an [OID], and each
 // revision is identified by the [TID] of the transaction that wrote it. [View] reads from a snapshot,
-// [Transact] commits a serializable transaction, and [Follow] yields every commit. [Load] and [Update]
-// work with explicit serials, and [Storage.Begin] gives full control over the two-phase commit.
+// [Transact] commits a serializable transaction, [Revert] undoes one, and [Follow] yields every commit.
+// [Load] and [Update] work with explicit serials, and [Storage.Begin] gives full control over the two-phase commit.
 // [Classify] returns the class of an error, which determines how to handle it.
 //
 // # Optional interfaces

@@ -18,8 +18,9 @@ import (
 // received it returns, and is not safe for concurrent use.
 //
 // Any error of a method other than a [*NotFoundError] fails the transaction, even if the function
-// ignores it. Undo needs the lower-level [Txn]; see [Update].
+// ignores it. To undo a transaction, use [Revert].
 type Tx struct {
+	privateLink
 	ctx context.Context
 	s   Storage
 	tid TID
@@ -36,6 +37,8 @@ type Tx struct {
 
 	created    int  // how many unread objects in a row Put has found missing; see guessAfter
 	misguessed bool // the vote has failed on a guessed object
+
+	attached attachment // nil unless a layer above has set one
 }
 
 // object is what a transaction knows of an object that it has accessed.
@@ -154,6 +157,9 @@ func (tx *Tx) begin() (err error) {
 func (tx *Tx) run(fn func(*Tx) error) (err error) {
 	defer func() { tx.err = &TxnStateError{Op: "use transaction", State: "ended"} }()
 	err = fn(tx)
+	if err == nil && tx.err == nil && tx.attached != nil {
+		err = tx.attached.Flush()
+	}
 	if tx.head.Broken() {
 		tx.err = cmp.Or(checkHistory(tx.ctx, tx.s, &tx.head, tx.last), tx.err)
 	}
@@ -169,23 +175,27 @@ func (tx *Tx) TID() TID { return tx.tid }
 
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.
 func (tx *Tx) Get(oid OID) ([]byte, error) {
-	var data []byte
-	copied := false
+	rev, err := tx.read(oid)
+	if rev.Serial != 0 && txlink.Copies(tx.link, tx.s) {
+		return rev.Data, nil
+	}
+	return bytes.Clone(rev.Data), err
+}
+
+// read returns oid as tx sees it, without copying the data. The serial is 0 if tx has changed the object.
+func (tx *Tx) read(oid OID) (rev Revision, _ error) {
 	if o := tx.find(oid); o != nil && o.changed {
-		data = o.data
+		rev.Data = o.data
 	} else {
-		data = tx.load(oid).Data
-		copied = txlink.Copies(tx.link, tx.s)
+		rev = tx.load(oid)
 	}
 	switch {
 	case tx.err != nil:
-		return nil, tx.err
-	case data == nil:
-		return nil, &NotFoundError{OID: oid}
-	case copied:
-		return data, nil
+		return Revision{}, tx.err
+	case rev.Data == nil:
+		return Revision{}, &NotFoundError{OID: oid}
 	}
-	return bytes.Clone(data), nil
+	return rev, nil
 }
 
 // Put sets the data of oid to a copy of data, and creates the object if it does not exist. Empty

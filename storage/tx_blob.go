@@ -11,11 +11,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
-// OpenBlob opens the blob of oid. The caller must close it, and should do so before the transaction
-// ends. OpenBlob returns a [*NotFoundError] if the object does not exist or has no blob, and an
+// OpenBlob opens the blob of oid, for reading in any order. The caller must close it, and should do so before the
+// transaction ends. OpenBlob returns a [*NotFoundError] if the object does not exist or has no blob, and an
 // [*UnsupportedError] if the storage has no blobs. If the record is that of a ZODB blob, a missing file
 // is lost, which causes an [*InvalidError].
-func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
+func (tx *Tx) OpenBlob(oid OID) (BlobReader, error) {
 	loader := tx.blobLoader("open")
 	o := tx.known(oid)
 	switch {
@@ -23,24 +23,32 @@ func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 		return nil, tx.err
 	case o.data == nil && (o.serial == 0 || o.deleted):
 		return nil, &NotFoundError{OID: oid}
-	case o.blob != nil:
-		return io.NopCloser(o.openBlob()), nil
-	case o.serial != 0 && !o.deleted:
-		blob, err := loader.OpenBlob(tx.ctx, oid, o.serial)
-		if err == nil {
-			return blob, nil
-		}
-		if isNotFound(err) {
-			if err = tx.checkNotPacked(oid); err == nil && o.zodbBlob {
-				err = tx.explainLostBlob(o)
-			}
-		}
-		tx.err = err
-		if err != nil {
-			return nil, err
-		}
+	}
+	var blob BlobReader
+	if blob, tx.err = tx.blobOf(loader, o); blob != nil || tx.err != nil {
+		return blob, tx.err
 	}
 	return nil, &rewordedError{fmt.Sprintf("object %v has no blob", oid), &NotFoundError{OID: oid, Serial: o.serial}}
+}
+
+// blobOf opens the blob of o, whose serial is no guess. It returns nil if there is none.
+func (tx *Tx) blobOf(loader BlobLoader, o *object) (BlobReader, error) {
+	switch {
+	case o.blob != nil:
+		return &stagedBlob{readers.Spooled{Bytes: o.blob}}, nil
+	case o.serial == 0 || o.deleted:
+		return nil, nil
+	}
+	blob, err := loader.OpenBlob(tx.ctx, o.oid, o.serial)
+	if err == nil {
+		return newBlobReader(tx.ctx, blob, loader, o.oid, o.serial), nil
+	}
+	if isNotFound(err) {
+		if err = tx.checkNotPacked(o.oid); err == nil && o.zodbBlob {
+			err = tx.explainLostBlob(o)
+		}
+	}
+	return nil, err
 }
 
 // PutBlob is like [Tx.Put], but also sets the blob of oid to the first size bytes of blob, such as
@@ -49,8 +57,8 @@ func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 // server recognizes blobs by their records, and would lose any other in an undo or a copy.
 //
 // The commit streams the blob, from its start in each attempt. It must therefore stay open and
-// unchanged until [Transact] returns, and the commit fails if it is shorter than size. Copy a stream
-// that can be read only once to a temporary file before calling Transact.
+// unchanged until [Transact] returns, and the commit fails if it is shorter than size. For a stream that can be
+// read only once, such as the body of a request, call raidstorage.Spool before Transact.
 func (tx *Tx) PutBlob(oid OID, data []byte, blob io.ReaderAt, size int64) error {
 	if tx.writable() && (blob == nil || size < 0) {
 		tx.err = &InvalidError{Op: "put blob", Reason: fmt.Sprintf("no blob, or a negative size, for object %v", oid)}

@@ -36,7 +36,7 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 // Update runs fn in a new transaction, commits the changes that fn has staged, and returns the
 // tid. If fn returns an error or panics, Update aborts the transaction and passes the error or
 // panic on. fn must not vote, finish, abort or retain the transaction. [Transact] is simpler, unless
-// the transaction needs undo or explicit serials.
+// the transaction needs explicit serials, or combines an undo with other changes.
 //
 // fn stores an object that does not exist with serial 0, even if the object has been deleted.
 //
@@ -66,6 +66,15 @@ func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID,
 		}
 		return txn.Vote(ctx)
 	})
+}
+
+// Revert undoes transaction tid in a new transaction, and returns the tid of that. Each object that tid has changed
+// gets its previous data and blob back, and those that it has created are deleted. Reverting the result redoes tid.
+//
+// Revert returns an [*UndoError] if one of the objects has since been changed to another state, or if tid is packed
+// or unknown, and an [*UnsupportedError] unless s is an [Undoer]. The other errors are those of [Update].
+func Revert(ctx context.Context, s Storage, meta Meta, tid TID) (TID, error) {
+	return Update(ctx, s, meta, func(txn Txn) error { return Undo(ctx, txn, tid) })
 }
 
 // retry is the loop of [Update] and [Transact]. attempt stages the changes and votes.

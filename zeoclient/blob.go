@@ -130,7 +130,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, tempFileError(err)
 	}
-	return downloadedBlob{file.Reader(), d.size}, nil
+	return downloadedBlob{readers.Section{SectionReader: io.NewSectionReader(file, 0, d.size), Closer: file}}, nil
 }
 
 // progressInterval is how often a wait for a blob reports the progress of the transfer.
@@ -157,16 +157,13 @@ func (c *conn) awaitDownload(ctx context.Context, d *download) error {
 }
 
 // downloadedBlob reads the temporary file of a download, whose failures are not the server's.
-type downloadedBlob struct {
-	io.ReadCloser
-	size int64
-}
+type downloadedBlob struct{ readers.Section }
 
 // DownloadedSize serves [readers.DownloadedSize].
-func (b downloadedBlob) DownloadedSize() int64 { return b.size }
+func (b downloadedBlob) DownloadedSize() int64 { return b.Size() }
 
 func (b downloadedBlob) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
+	n, err := b.Section.Read(p)
 	if err != nil && err != io.EOF {
 		err = &readers.SpoolError{Err: err}
 	}

@@ -235,12 +235,20 @@ type checkedReader struct {
 	rest  []byte       // the unread part of buf
 	err   error        // follows rest
 	ahead []*chunkRead // of the chunks from next on
+
+	pos     int64 // of the next byte that Read returns
+	moved   bool  // Seek has changed pos, and rest has yet to follow
+	seeks   bool  // Seek has been called, so the last chunk may not be the end
+	reached int   // the chunk after the furthest one that was read
 }
 
 // Read implements io.Reader.
 func (r *checkedReader) Read(p []byte) (int, error) {
 	if r.ctx.Err() != nil {
 		return 0, fs.ErrClosed
+	}
+	if r.moved {
+		r.err = r.move()
 	}
 	if len(r.rest) == 0 && r.err == nil {
 		r.err = r.fill()
@@ -249,6 +257,7 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 		return 0, r.err
 	}
 	n := copy(p, r.rest)
+	r.pos += int64(n)
 	if r.rest = r.rest[n:]; len(r.rest) > 0 {
 		return n, nil
 	}
@@ -271,7 +280,7 @@ type chunkRead struct {
 
 // newRead returns a read of chunk i, and the function that performs it.
 func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
-	f, size := r.f, r.f.info.Size()
+	f, size, seeks := r.f, r.f.info.Size(), r.seeks
 	c, off := &chunkRead{buf: r.spare, done: make(chan struct{})}, int64(i)*chunkSize
 	r.spare = nil
 	if c.buf == nil {
@@ -288,7 +297,7 @@ func (r *checkedReader) newRead(i int) (*chunkRead, func()) {
 			return
 		}
 		c.intact = b
-		if off+chunkSize >= size && r.open.Swap(nil) != nil {
+		if off+chunkSize >= size && !seeks && r.open.Swap(nil) != nil {
 			_ = f.Close() // saves a call under the guard
 		}
 	}
@@ -325,6 +334,7 @@ func (r *checkedReader) takeChunk() (intact bool, err error) {
 	}
 	r.s.noteRead(r.f, c.intact)
 	r.buf, r.rest, r.next = c.buf, c.intact, r.next+1
+	r.reached = max(r.reached, r.next)
 	if r.f.direct && !r.atEnd() && len(r.ahead) == 0 && !r.s.turns.Paces(r.ctx) {
 		if c, read := r.newRead(r.next); r.s.disk.Try(read) {
 			r.ahead = append(r.ahead, c)
@@ -363,7 +373,7 @@ func (r *checkedReader) fill() error {
 
 // reopen continues with the repaired file.
 func (r *checkedReader) reopen() error {
-	f, err := r.s.openIntact(r.ctx, r.f.name, r.f.want.crcs[:r.next])
+	f, err := r.s.openIntact(r.ctx, r.f.name, r.f.want.crcs[:r.reached])
 	if err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ func (r *Reader) download(ctx context.Context, from heal.Source, id compare.Blob
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return readers.WithCloser(io.NewSectionReader(file, 0, size), file), nil
+	return readers.Section{SectionReader: io.NewSectionReader(file, 0, size), Closer: file}, nil
 }
 
 // clientSource is an archive for the reads of clients. Unlike a repair, these have no sum of their own.

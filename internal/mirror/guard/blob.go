@@ -2,6 +2,7 @@ package guard
 
 import (
 	"context"
+	"errors"
 	"io"
 	"io/fs"
 	"os"
@@ -91,6 +92,31 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
+// Seek implements [io.Seeker], as [readers.Seek] does. Only a call that hangs counts against the backend.
+func (b *blob) Seek(offset int64, whence int) (int64, error) {
+	seeker, ok := b.raw.(io.Seeker)
+	switch {
+	case !ok || b.hung != nil:
+		return 0, errors.ErrUnsupported
+	case b.prompt:
+		return seeker.Seek(offset, whence)
+	}
+	ctx, cancel := b.waitContext()
+	defer cancel()
+	b.watchdog.Arm()
+	pos, err := abandonable(ctx, b.s.r, OpBlob, func(context.Context) (int64, error) {
+		if pos, err := seeker.Seek(offset, whence); err == nil {
+			return pos, nil
+		}
+		return 0, errors.ErrUnsupported
+	}, nil)
+	b.watchdog.Disarm()
+	if err != nil && err != errors.ErrUnsupported && !b.closed.Load() { // the position is unknown
+		b.hung = b.judge(err)
+	}
+	return pos, err
+}
+
 // DownloadedSize serves [readers.DownloadedSize].
 func (b *blob) DownloadedSize() int64 { return readers.DownloadedSize(b.raw) }
 
@@ -143,7 +169,7 @@ func Resuming(first io.ReadCloser, next func(failure error) io.ReadCloser) io.Re
 
 type resuming struct {
 	next   func(error) io.ReadCloser
-	offset int64 // bytes read so far
+	offset int64 // of the next byte
 
 	mu     sync.Mutex // guards the fields below, because Close may race with Read
 	blob   io.ReadCloser
@@ -171,6 +197,16 @@ func (b *resuming) Read(p []byte) (int, error) {
 	}
 }
 
+// Seek implements [io.Seeker], as [readers.Seek] does.
+func (b *resuming) Seek(offset int64, whence int) (int64, error) {
+	blob, _ := b.current()
+	pos, err := readers.Seek(blob, offset, whence)
+	if err == nil {
+		b.offset = pos
+	}
+	return pos, err
+}
+
 // DownloadedSize serves [readers.DownloadedSize].
 func (b *resuming) DownloadedSize() int64 {
 	blob, _ := b.current()
@@ -187,7 +223,7 @@ func (b *resuming) resume(failure error) bool {
 		if blob == nil {
 			return false
 		}
-		if _, failure = io.CopyN(io.Discard, blob, b.offset); failure == nil {
+		if failure = readers.Skip(blob, b.offset); failure == nil {
 			return b.switchTo(blob)
 		}
 		_ = blob.Close() // it was only read
