@@ -252,6 +252,7 @@ func (s *Storage) Close() error {
 	}
 	s.closed = true
 	s.mu.Unlock()
+	s.changes.Raise()
 	s.blobs.Stop()
 	close(s.closing)
 	s.data.Interrupt() // a mirror that has dropped this backend repeats the reads elsewhere

@@ -89,6 +89,10 @@ func (s *Storage) describeHead(ctx context.Context, head *loadhint.Head) error {
 	defer s.mu.RUnlock()
 	head.Watch(&s.breaks)
 	head.Packed = uint64(s.packed.through)
+	if !s.readOnly { // otherwise only a poll finds commits
+		head.Listen(&s.changes)
+		head.Announced = uint64(s.last)
+	}
 	return nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
@@ -28,6 +29,8 @@ type published struct {
 	truncations atomic.Uint64
 	// breaks counts the truncations and, in a read-only storage, the reloads; see loadhint.Head.
 	breaks atomic.Uint64
+	// changes wakes the feeds after a commit, a pack, a truncation or Close.
+	changes loadhint.Signal
 	// inventories lists the open inventories. It is replaced under mu, and never modified.
 	inventories atomic.Pointer[[]*fileInventory]
 
@@ -95,6 +98,7 @@ func (s *Storage) publish(txns []*commitqueue.Txn) {
 		s.f.addSeekPoint(t)
 	}
 	s.saver.Published(len(txns), s.progressLocked())
+	s.changes.Raise()
 }
 
 func (s *Storage) progressLocked() indexsaver.Progress {
@@ -136,6 +140,7 @@ func (s *Storage) replace(next *source, take func()) {
 	s.f = next
 	take()
 	s.mu.Unlock()
+	s.changes.Raise()
 	if err := old.Retire(); err != nil {
 		s.log.Warn("failed to close the replaced data file", "backend", s.path, "err", err)
 	}

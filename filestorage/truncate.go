@@ -133,6 +133,7 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.f.seeks.truncate(pos)
 	s.f.order.Store(order)
 	s.mu.Unlock()
+	s.changes.Raise()
 	s.resetQueue(pos)
 	release()
 	if err = s.f.Truncate(pos); pos == datafs.MagicLen && osfile.IsBadSector(err) { // keeping a part of a block needs to read it

@@ -13,11 +13,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 )
 
-// Follow polls, because a [Notifier] does not report the commits of its own transactions.
+// Follow waits for the storage's [loadhint.Signal], and polls one that has none. A [Notifier] is no substitute, because it
+// does not report the commits of its own transactions.
 const (
 	minFollowDelay = time.Millisecond
 	maxFollowDelay = 100 * time.Millisecond
-	// maxQuietTime is how long a feed relies on the announcements of a server, which may have hung.
+	// maxQuietTime is how long a feed relies on a signal, because a server may have hung.
 	maxQuietTime = 5 * time.Second
 )
 
@@ -28,7 +29,8 @@ const (
 // the log lacks is taken for that of a transaction that was rolled back. To start at a time, use [FollowSince].
 //
 // The feed reads the log, so a slow consumer neither loses transactions nor delays commits. A consumer
-// that has caught up receives a commit within about 100 ms, also from a file that is open read-only.
+// that has caught up wakes at the commit, if s is or wraps a mirror, a file or a ZEO client. It then asks s only every
+// five seconds, to notice a server that hangs. Other storages, including a file that is open read-only, are polled every 100 ms.
 //
 // The feed ends only with an error, such as that of ctx. To resume, even in another process, pass
 // the last tid that was handled. Three errors are permanent, and the first two may also come from a
@@ -111,15 +113,21 @@ type feed struct {
 
 // wait returns when the next poll is due.
 func (f *feed) wait(ctx context.Context, delays *backoff.Backoff) error {
-	for start := time.Now(); ; {
-		if err := delays.Wait(ctx); err != nil {
-			return err
-		}
-		quiet := f.idle != nil && f.idle.StillLast != nil && f.idle.StillLast(uint64(f.idleLast))
-		if !quiet || time.Since(start) >= maxQuietTime {
-			return nil
-		}
+	if f.idle == nil || f.idle.Changed == nil {
+		return delays.Wait(ctx)
 	}
+	delay := maxQuietTime
+	if TID(f.idle.Announced) != f.idleLast { // a wrapper hides commits, or a server has not announced them
+		delay = delays.Next()
+	}
+	timer := time.NewTimer(delay)
+	defer timer.Stop()
+	select {
+	case <-f.idle.Changed:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err()
 }
 
 // unchanged reports whether the storage is as it was at the previous poll, which has found nothing to yield.
@@ -132,7 +140,7 @@ func (f *feed) unchanged(head *loadhint.Head, last TID) bool {
 
 // poll yields the transactions that s has now.
 func (f *feed) poll(ctx context.Context) error {
-	head := &loadhint.Head{Position: uint64(f.after)}
+	head := &loadhint.Head{Position: uint64(f.after), Waits: true}
 	last, err := f.s.LastTID(head.Context(ctx))
 	switch {
 	case err != nil:

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -98,6 +99,8 @@ type conn struct {
 	dropsBlobs    atomic.Bool   // the server does not support early uploads
 	frameRetained bool          // the current frame belongs to decode; used only by the reader
 	cacheEpoch    uint64        // the cache's epoch at connect time; used only by the reader
+
+	changes loadhint.Signal // raised with each announcement, and when the connection ends
 	// preRegisterTID is the last invalidation that arrived before the reply to register. Only the
 	// reader uses it and registered.
 	preRegisterTID storage.TID
@@ -357,6 +360,7 @@ func (c *conn) terminateLocked(err error) bool {
 	}
 	c.calls, c.downloads = nil, nil
 	close(c.done)
+	c.changes.Raise()
 	return true
 }
 

@@ -191,4 +191,5 @@ func (c *conn) advanceSeen(tid storage.TID) {
 		c.seen.Store(uint64(tid))
 	}
 	c.phantom.CompareAndSwap(uint64(tid), 0) // the tid now really exists
+	c.changes.Raise()
 }

@@ -143,7 +143,8 @@ func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 	if head != nil {
 		head.Watch(&s.breaks)
 		head.Frozen = c.info.historical
-		head.StillLast = func(tid uint64) bool { return c.seen.Load() == tid && c.failure() == nil }
+		head.Listen(&c.changes)
+		head.Announced = c.seen.Load()
 	}
 	last, err := s.lastTID(ctx, c)
 	return last, s.explainBehind(head, err)

@@ -13,6 +13,8 @@ import (
 type Head struct {
 	// Position is set by the caller to a tid that it has seen before, or is 0.
 	Position uint64
+	// Waits is set by a caller that will wait for commits, and so needs Changed.
+	Waits bool
 
 	// Frozen reports that the result will never change.
 	Frozen bool
@@ -21,8 +23,9 @@ type Head struct {
 	// Packed is the last transaction that a pack is known to have reached, or 0. The log cannot show
 	// this tid if the pack has removed the transaction.
 	Packed uint64
-	// StillLast reports, without a request, that a server has announced no commit after tid. It may be nil.
-	StillLast func(tid uint64) bool
+	// Changed is closed when the storage may have moved on from the tid Announced. It is nil if the storage has no [Signal].
+	Changed   <-chan struct{}
+	Announced uint64
 
 	breaks *atomic.Uint64 // the storage's counter; nil unless the storage has called Watch
 	seen   uint64         // the value of breaks at that time

@@ -41,8 +41,12 @@ func (x *Indexed) Name() string { return x.source.Name() }
 
 // LastTID implements [storage.Storage].
 func (x *Indexed) LastTID(ctx context.Context) (storage.TID, error) {
+	head := loadhint.HeadOf(ctx)
+	if head != nil {
+		head.Waits = false // only a poll extends the file
+	}
 	// Requests to an object store cost money.
-	if x.Follow && loadhint.HeadOf(ctx) != nil && time.Since(x.refreshed) >= archive.DefaultInterval {
+	if x.Follow && head != nil && time.Since(x.refreshed) >= archive.DefaultInterval {
 		x.refreshed = time.Now()
 		if err := x.source.Refresh(ctx); err != nil {
 			return 0, err
