@@ -138,7 +138,7 @@ func rules() []rule {
 		capabilityRules(), readRules(), oidRules(), conflictRules(), commitRules(), stateRules(), lockRules(), startFinishRules(), prevalidationRules(),
 		tidRules(), metaRules(), iterateRules(), restoreRules(), undoRules(), undoLogRules(), historyRules(),
 		blobRules(), recordRules(), truncateRules(), notifyRules(), packRules(), garbageRules(), decidedPackRules(), keptRules(), stagedRules(), estimateRules(),
-		concurrentRules(), contextRules(), closeRules(), reopenRules(),
+		txRules(), concurrentRules(), contextRules(), closeRules(), reopenRules(),
 	} {
 		all = append(all, subject...)
 	}

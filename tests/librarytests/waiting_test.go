@@ -26,25 +26,24 @@ func (c countedConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+// clientInBubble returns the client of a server in the same synctest bubble, and counts its writes.
+func clientInBubble(t *testing.T, writes *atomic.Int64) storage.Storage {
+	server := must(zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("db")}}))(t)
+	t.Cleanup(func() { check(t, server.Close()) })
+	listener := bufconn.Listen(1 << 16)
+	go server.Serve(listener)
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		conn, err := listener.DialContext(ctx)
+		return countedConn{conn, writes}, err
+	}
+	return connect(t, zeoclient.Options{Addresses: []string{"127.0.0.1:1"}, Dial: dial})
+}
+
 func TestWaitingFeedLeavesTheServerAlone(t *testing.T) {
 	for _, position := range []string{"a time", "the last transaction"} {
 		synctest.Test(t, func(t *testing.T) {
-			server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("db")}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer server.Close()
-			listener := bufconn.Listen(1 << 16)
-			go server.Serve(listener)
 			var writes atomic.Int64
-			client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{"127.0.0.1:1"}, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-				conn, err := listener.DialContext(ctx)
-				return countedConn{conn, &writes}, err
-			}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer client.Close()
+			client := clientInBubble(t, &writes)
 			after := storagetest.Commit(t, client, map[storage.OID]string{1: "before"})
 			feed := storage.Follow(t.Context(), client, after)
 			if position == "a time" {
