@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
@@ -14,7 +15,7 @@ func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before 
 	if origin == 0 {
 		return s.loadFromFile(ctx, oid, before)
 	}
-	if rev, ok := s.records.Get(oid, origin, before); ok {
+	if rev, ok := s.cached(ctx, oid, origin, before); ok {
 		return rev, nil
 	}
 	rev, err := s.loadFromFile(ctx, oid, before)
@@ -23,6 +24,13 @@ func (s *Storage) loadThroughCache(ctx context.Context, oid storage.OID, before 
 		s.records.Offer(oid, origin, rev)
 	}
 	return rev, err
+}
+
+func (s *Storage) cached(ctx context.Context, oid storage.OID, origin recordcache.Origin, before storage.TID) (storage.Revision, bool) {
+	if loadhint.IsShared(ctx) {
+		return s.records.GetShared(oid, origin, before)
+	}
+	return s.records.Get(oid, origin, before)
 }
 
 // originOf identifies the current record of oid. It returns 0 if there is none, or if the file may change

@@ -38,7 +38,9 @@ type Tx struct {
 	created    int  // how many unread objects in a row Put has found missing; see guessAfter
 	misguessed bool // the vote has failed on a guessed object
 
-	attached attachment // nil unless a layer above has set one
+	attached attachment      // nil unless a layer above has set one
+	sharing  context.Context // for Peek; nil until it is needed
+	ended    TxnStateError   // the final err, which is a field to save View an allocation
 }
 
 // object is what a transaction knows of an object that it has accessed.
@@ -155,7 +157,8 @@ func (tx *Tx) begin() (err error) {
 
 // run calls fn, and ends the use of tx.
 func (tx *Tx) run(fn func(*Tx) error) (err error) {
-	defer func() { tx.err = &TxnStateError{Op: "use transaction", State: "ended"} }()
+	tx.ended = TxnStateError{Op: "use transaction", State: "ended"}
+	defer func() { tx.err = &tx.ended }()
 	err = fn(tx)
 	if err == nil && tx.err == nil && tx.attached != nil {
 		err = tx.attached.Flush()
@@ -175,7 +178,7 @@ func (tx *Tx) TID() TID { return tx.tid }
 
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.
 func (tx *Tx) Get(oid OID) ([]byte, error) {
-	rev, err := tx.read(oid)
+	rev, err := tx.read(tx.ctx, oid)
 	if rev.Serial != 0 && txlink.Copies(tx.link, tx.s) {
 		return rev.Data, nil
 	}
@@ -183,11 +186,11 @@ func (tx *Tx) Get(oid OID) ([]byte, error) {
 }
 
 // read returns oid as tx sees it, without copying the data. The serial is 0 if tx has changed the object.
-func (tx *Tx) read(oid OID) (rev Revision, _ error) {
+func (tx *Tx) read(ctx context.Context, oid OID) (rev Revision, _ error) {
 	if o := tx.find(oid); o != nil && o.changed {
 		rev.Data = o.data
 	} else {
-		rev = tx.load(oid)
+		rev = tx.load(ctx, oid)
 	}
 	switch {
 	case tx.err != nil:
@@ -225,7 +228,7 @@ func (tx *Tx) Put(oid OID, data []byte) error {
 		tx.add(object{oid: oid, data: bytes.Clone(data), changed: true, guessed: true})
 	default:
 		tx.created++
-		if tx.load(oid).Serial != 0 {
+		if tx.load(tx.ctx, oid).Serial != 0 {
 			tx.created = 0
 		}
 		return tx.Put(oid, data)
@@ -299,7 +302,7 @@ func (tx *Tx) add(o object) {
 func (tx *Tx) known(oid OID) *object {
 	o := tx.find(oid)
 	if o == nil {
-		rev := tx.load(oid)
+		rev := tx.load(tx.ctx, oid)
 		return cmp.Or(tx.find(oid), &object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)}) // a view keeps no objects
 	}
 	if o.guessed && tx.err == nil {
@@ -309,7 +312,7 @@ func (tx *Tx) known(oid OID) *object {
 }
 
 func (tx *Tx) replaceGuess(o *object) error {
-	rev, err := tx.revision(o.oid)
+	rev, err := tx.revision(tx.ctx, o.oid)
 	if err == nil {
 		o.serial, o.zodbBlob, o.guessed = rev.Serial, isZODBBlob(rev.Data), false
 	}
@@ -317,9 +320,9 @@ func (tx *Tx) replaceGuess(o *object) error {
 }
 
 // load is like revision, but records the access, and leaves a failure in tx.err.
-func (tx *Tx) load(oid OID) (rev Revision) {
+func (tx *Tx) load(ctx context.Context, oid OID) (rev Revision) {
 	if tx.err == nil {
-		rev, tx.err = tx.revision(oid)
+		rev, tx.err = tx.revision(ctx, oid)
 	}
 	if tx.err == nil && tx.index != nil && tx.find(oid) == nil {
 		tx.add(object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)})
@@ -328,8 +331,8 @@ func (tx *Tx) load(oid OID) (rev Revision) {
 }
 
 // revision returns the revision of oid in the snapshot, or the zero Revision if there is none.
-func (tx *Tx) revision(oid OID) (Revision, error) {
-	rev, err := tx.s.LoadBefore(tx.ctx, oid, tx.tid+1)
+func (tx *Tx) revision(ctx context.Context, oid OID) (Revision, error) {
+	rev, err := tx.s.LoadBefore(ctx, oid, tx.tid+1)
 	if err == nil && rev.Next != 0 || err != nil && isNotFound(err) { // a pack may have removed the right revision
 		err = tx.checkNotPacked(oid)
 	}

@@ -1,6 +1,10 @@
 package storage
 
-import "github.com/zeoraid/raidstorage/internal/base/opening"
+import (
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+)
 
 // privateAPI is the result of opening.Private[*Tx]. It serves a layer that caches objects and defers its writes.
 type privateAPI struct{}
@@ -23,7 +27,13 @@ func (privateAPI) Attached[T attachment](tx *Tx, create func(*Tx) T) T {
 
 // Peek is like [Tx.Get], but does not copy. The caller may retain the data, and must not modify it.
 func (privateAPI) Peek(tx *Tx, oid OID) ([]byte, error) {
-	rev, err := tx.read(oid)
+	if tx.sharing == nil {
+		tx.sharing = tx.ctx
+		if txlink.Copies(tx.link, tx.s) { // otherwise a wrapper or a codec sees the data
+			tx.sharing = loadhint.Shared(tx.ctx)
+		}
+	}
+	rev, err := tx.read(tx.sharing, oid)
 	return rev.Data, err
 }
 

@@ -16,10 +16,10 @@ type ObjectInfo struct {
 
 // Stat describes oid, or returns a [*NotFoundError] if the object does not exist. It counts as a read of the object.
 //
-// Stat opens the blob for its size, and fails if [Tx.OpenBlob] would. A file does not read the blob for that, but a
+// Stat opens the blob for its size, and fails if [Tx.OpenBlob] would. A file reads at most 16 KiB for that, but a
 // ZEO client downloads it; see [BlobReader].
 func (tx *Tx) Stat(oid OID) (ObjectInfo, error) {
-	rev, err := tx.read(oid)
+	rev, err := tx.read(tx.ctx, oid)
 	if err != nil {
 		return ObjectInfo{}, err
 	}

@@ -19,6 +19,7 @@ func contextKeys() map[string]string {
 		"loadhint.jobKey":        "the call is background work, which yields to clients",
 		"loadhint.listAfterKey":  "the caller needs only the end of a listing",
 		"loadhint.optionalKey":   "the load is not worth a wait",
+		"loadhint.sharedKey":     "the caller of a load needs no copy of its own",
 		"recordcache.allowedKey": "the load may be answered from the cache",
 
 		// Identity: where a call comes from.

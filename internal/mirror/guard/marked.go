@@ -27,6 +27,11 @@ func (s *Storage) checkMark(ctx context.Context, oid storage.OID, tid storage.TI
 	if loadhint.IsOptional(ctx) {
 		return loadhint.ErrWouldWait
 	}
+	return s.readMark(ctx, oid, tid)
+}
+
+// readMark is a function of its own because its loop allocates on entry, which each load would pay for.
+func (s *Storage) readMark(ctx context.Context, oid storage.OID, tid storage.TID) error {
 	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), tid, tid) { // a header has only a stored mark
 		if err == nil && compare.IsDamaged(txn) {
 			return heal.DamagedRecord(oid)

@@ -66,6 +66,17 @@ func hashOf(oid storage.OID) uint64 {
 
 // Get returns a copy of the record of oid that was read from origin, if it was written before the given tid.
 func (c *Cache) Get(oid storage.OID, origin Origin, before storage.TID) (storage.Revision, bool) {
+	return c.get(oid, origin, before, false)
+}
+
+// GetShared is like Get, but may give the same copy to other callers of GetShared, so none may modify it. That saves most of
+// the cost of a large record that is read again and again, such as an inner node of a tree. The cache retains such
+// copies in up to a sixteenth more than its limit.
+func (c *Cache) GetShared(oid storage.OID, origin Origin, before storage.TID) (storage.Revision, bool) {
+	return c.get(oid, origin, before, true)
+}
+
+func (c *Cache) get(oid storage.OID, origin Origin, before storage.TID, shares bool) (storage.Revision, bool) {
 	s, hash := c.shardOf(oid)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -74,10 +85,10 @@ func (c *Cache) Get(oid storage.OID, origin Origin, before storage.TID) (storage
 		return storage.Revision{}, false
 	}
 	e.countUse()
-	cached := e.data()
-	data := make([]byte, len(cached))
-	copy(data, cached)
-	return storage.Revision{Data: data, Serial: e.serial()}, true
+	if shares && len(e) >= minShared {
+		return storage.Revision{Data: s.sharedCopy(hash, e), Serial: e.serial()}, true
+	}
+	return storage.Revision{Data: e.copyData(), Serial: e.serial()}, true
 }
 
 // Offer lets the cache copy rev, the current revision of oid, which was just read from origin.

@@ -22,6 +22,9 @@ type shard struct {
 	gap, hand int
 	live      int      // bytes of the entries in index
 	missed    []uint32 // hashes of objects that were recently refused
+
+	shared      map[uint32][]byte // copies of the data of some entries in index, by hash
+	sharedBytes int
 }
 
 const (
@@ -29,6 +32,8 @@ const (
 	// index and missed.
 	bytesPerEntry = 256
 	indexBytes    = 32
+	// minShared is the size of the smallest entry whose copy is worth keeping.
+	minShared = 1 << 10
 )
 
 func (s *shard) setLimit(limit int) {
@@ -69,9 +74,30 @@ func (s *shard) find(hash uint32) entry {
 	return entryAt(s.buf[at:])
 }
 
+// sharedCopy returns a copy of the data of e, which it keeps for the next call. When the copies fill half of the
+// slack, it forgets them all.
+func (s *shard) sharedCopy(hash uint32, e entry) []byte {
+	if data, ok := s.shared[hash]; ok {
+		return data
+	}
+	data, limit := e.copyData(), s.slack()/2
+	if len(data) > limit/4 { // it would displace too many
+		return data
+	}
+	if s.shared == nil || s.sharedBytes+len(data) > limit {
+		s.shared, s.sharedBytes = make(map[uint32][]byte), 0
+	}
+	s.shared[hash] = data
+	s.sharedBytes += len(data)
+	return data
+}
+
 // remove leaves the space of e for the hand to collect.
 func (s *shard) remove(e entry) {
-	s.index.delete(e.hash())
+	hash := e.hash()
+	s.index.delete(hash)
+	s.sharedBytes -= len(s.shared[hash])
+	delete(s.shared, hash)
 	s.live -= len(e)
 	e[removedAt] = 1
 }
@@ -156,6 +182,13 @@ func (e entry) oid() storage.OID    { return storage.OID(e.word(oidAt)) }
 func (e entry) hash() uint32        { return uint32(hashOf(e.oid())) }
 func (e entry) serial() storage.TID { return storage.TID(e.word(serialAt)) }
 func (e entry) data() []byte        { return e[headerLen:] }
+
+func (e entry) copyData() []byte {
+	cached := e.data()
+	data := make([]byte, len(cached))
+	copy(data, cached)
+	return data
+}
 
 func (e entry) set(oid storage.OID, origin Origin, rev storage.Revision, uses byte) {
 	clear(e[:headerLen])

@@ -1,0 +1,30 @@
+package librarytests
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func TestPeekSharesCachedRecordsButNeverWithGet(t *testing.T) {
+	t.Parallel()
+	dir, api := t.TempDir(), opening.Private[*storage.Tx]()
+	m := mirrorOf(t, fileBackend(dir, "a"), fileBackend(dir, "b"))
+	for _, letter := range []string{"a", "b"} {
+		want := strings.Repeat(letter, 5000)
+		storagetest.Commit(t, m, objects{1: want})
+		check(t, storage.View(t.Context(), m, func(tx *storage.Tx) error {
+			must(api.Peek(tx, 1))(t) // fills the cache
+			first := must(api.Peek(tx, 1))(t)
+			clear(must(tx.Get(1))(t))
+			second := must(api.Peek(tx, 1))(t)
+			if string(second) != want || &first[0] != &second[0] {
+				t.Errorf("Peek returned %.5q at %p, and then %.5q at %p", first, first, second, second)
+			}
+			return nil
+		}))
+	}
+}
