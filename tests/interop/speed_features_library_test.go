@@ -20,7 +20,7 @@ import (
 func libraryFeatures() []feature {
 	file := func(work string) peer { return peer{"`FileStorage`", wholeWork(work, "file:$copy")} }
 	client := peer{"ZEO's client, `runzeo`", wholeWork("load", "zeo:$runzeo")}
-	return []feature{
+	return append([]feature{
 		{"`Get`", onMirror(getAll), file("load"), []sized{{scatteredOIDs, 50000}, {largeRecords, 100}}},
 		{"`Get` with `zeoclient`", getOverZEO, client, []sized{{scatteredOIDs, 5000}}},
 		{"`OpenBlob`", onMirror(readBlobs), file("download"), []sized{{smallBlobs, 500}}},
@@ -30,7 +30,7 @@ func libraryFeatures() []feature {
 		{"`History`", onMirror(listHistory), file("history"), []sized{{manyRevisions, 20000}}},
 		{"`History` below `WithCodec`", historyBelowCodec, file("history"), []sized{{manyRevisions, 2000}}},
 		{"`Undo`", onMirror(undoLast), file("undo"), []sized{{hugeChange, 50000}}},
-	}
+	}, txFeatures()...)
 }
 
 // timed returns the CPU time of this process and of the servers during work.
