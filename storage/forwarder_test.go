@@ -113,7 +113,7 @@ func TestEveryOptionalInterfaceIsHandled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	argumentsAndResults := []string{"LoadSender", "LoadAnswer", "TakenBlob", "StagedPack", "BlobMend"}
+	argumentsAndResults := []string{"LoadSender", "LoadAnswer", "TakenBlob", "StagedPack", "BlobMend", "BlobReader"}
 	for _, name := range declaredInterfaces(t) {
 		if slices.Contains(argumentsAndResults, name) {
 			continue
