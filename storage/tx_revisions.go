@@ -71,7 +71,8 @@ func (tx *Tx) History(oid OID) iter.Seq2[TxnInfo, error] {
 		tx.known(oid) // Transact must notice a new revision
 		found := false
 		for info := range tx.history(oid) {
-			if found = true; !yield(info, nil) {
+			found = true
+			if !yield(info, nil) {
 				return
 			}
 		}

@@ -68,7 +68,8 @@ func (e *env) wantTxHistory(tx *storage.Tx, want []storage.ObjectInfo) {
 		e.must("History", err)
 		got = append(got, storage.ObjectInfo{TID: info.TID, Size: info.Size})
 	}
-	if slices.Reverse(got); !slices.Equal(got, want) {
+	slices.Reverse(got)
+	if !slices.Equal(got, want) {
 		e.Errorf("the history is %v, want %v", got, want)
 	}
 }
@@ -129,7 +130,10 @@ func checkSeeking(e *env) {
 		for _, step := range []struct {
 			offset int64
 			whence int
-		}{{60000, io.SeekStart}, {30000, io.SeekStart}, {5000, io.SeekCurrent}, {0, io.SeekStart}, {-10, io.SeekEnd}, {-40000, io.SeekCurrent}} {
+		}{
+			{60000, io.SeekStart}, {30000, io.SeekStart}, {5000, io.SeekCurrent},
+			{0, io.SeekStart}, {-10, io.SeekEnd}, {-40000, io.SeekCurrent},
+		} {
 			wantPos, _ := want.Seek(step.offset, step.whence)
 			if pos, err := blob.Seek(step.offset, step.whence); err != nil || pos != wantPos {
 				e.Fatalf("Seek%v = %d, %v; want %d", step, pos, err, wantPos)

@@ -17,6 +17,7 @@ func directBlobUsers() map[string]string {
 		"internal/zeo/gateway/disk.go":         "a client's read at a standby",
 		"memstorage/txn.go":                    "has no sums",
 		"storage/tx_blob.go":                   "an application's transaction",
+		"storage/tx_blob_reader.go":            "reopens its blob",
 		"zeoclient/blob_probe.go":              "ZEO has no sums",
 		"zeoclient/blob_shared.go":             "ZEO has no sums",
 		"zeoclient/txn.go":                     "ZEO has no sums",
