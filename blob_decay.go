@@ -95,8 +95,8 @@ func (c *decayCheck) Read(p []byte) (int, error) {
 	return 0, errDecayed
 }
 
-// Seek implements [io.Seeker], as [readers.Seek] does.
-func (c *decayCheck) Seek(offset int64, whence int) (int64, error) {
+// TrySeek serves [readers.Seek].
+func (c *decayCheck) TrySeek(offset int64, whence int) (int64, error) {
 	return readers.Seek(c.ReadCloser, offset, whence)
 }
 

@@ -237,8 +237,8 @@ type checkedReader struct {
 	ahead []*chunkRead // of the chunks from next on
 
 	pos     int64 // of the next byte that Read returns
-	moved   bool  // Seek has changed pos, and rest has yet to follow
-	seeks   bool  // Seek has been called, so the last chunk may not be the end
+	moved   bool  // TrySeek has changed pos, and rest has yet to follow
+	seeks   bool  // TrySeek has been called, so the last chunk may not be the end
 	reached int   // the chunk after the furthest one that was read
 }
 

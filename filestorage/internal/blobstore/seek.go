@@ -8,9 +8,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 )
 
-// Seek implements [io.Seeker]. It does no I/O, and later reads check only the chunks that they return. It is unsupported
+// TrySeek serves [readers.Seek]. It does no I/O, and later reads check only the chunks that they return. It is unsupported
 // for copies and direct reads, which read ahead and compute sums, and once the last chunk has closed the file.
-func (r *checkedReader) Seek(offset int64, whence int) (int64, error) {
+func (r *checkedReader) TrySeek(offset int64, whence int) (int64, error) {
 	size := r.f.info.Size()
 	pos, err := readers.Target(r.pos, size, offset, whence)
 	if err != nil {
@@ -29,7 +29,7 @@ func (r *checkedReader) holds(pos int64) bool {
 	return len(r.rest) > 0 && pos < r.f.info.Size() && pos/chunkSize == int64(r.next-1)
 }
 
-// move makes the rest begin at r.pos after a Seek, and returns the error that follows it.
+// move makes the rest begin at r.pos after a seek, and returns the error that follows it.
 func (r *checkedReader) move() error {
 	r.moved = false
 	if r.err != nil && r.err != io.EOF {

@@ -8,10 +8,18 @@ import (
 // Seeking in a blob is only a shortcut. A reader whose Seek fails stays where it was, and its caller skips by reading,
 // which also reveals any real fault.
 
-// Seek calls the Seek method of r, or returns [errors.ErrUnsupported] if there is none.
+// trySeeker is a reader that can seek only sometimes. As an [io.Seeker], it would mislead a program that tests for one.
+type trySeeker interface {
+	TrySeek(offset int64, whence int) (int64, error)
+}
+
+// Seek calls the TrySeek or Seek method of r, or returns [errors.ErrUnsupported] if there is none.
 func Seek(r io.Reader, offset int64, whence int) (int64, error) {
-	if seeker, ok := r.(io.Seeker); ok {
-		return seeker.Seek(offset, whence)
+	switch r := r.(type) {
+	case trySeeker:
+		return r.TrySeek(offset, whence)
+	case io.Seeker:
+		return r.Seek(offset, whence)
 	}
 	return 0, errors.ErrUnsupported
 }

@@ -92,20 +92,19 @@ func (b *blob) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// Seek implements [io.Seeker], as [readers.Seek] does. Only a call that hangs counts against the backend.
-func (b *blob) Seek(offset int64, whence int) (int64, error) {
-	seeker, ok := b.raw.(io.Seeker)
+// TrySeek serves [readers.Seek]. Only a call that hangs counts against the backend.
+func (b *blob) TrySeek(offset int64, whence int) (int64, error) {
 	switch {
-	case !ok || b.hung != nil:
+	case b.hung != nil:
 		return 0, errors.ErrUnsupported
 	case b.prompt:
-		return seeker.Seek(offset, whence)
+		return readers.Seek(b.raw, offset, whence)
 	}
 	ctx, cancel := b.waitContext()
 	defer cancel()
 	b.watchdog.Arm()
 	pos, err := abandonable(ctx, b.s.r, OpBlob, func(context.Context) (int64, error) {
-		if pos, err := seeker.Seek(offset, whence); err == nil {
+		if pos, err := readers.Seek(b.raw, offset, whence); err == nil {
 			return pos, nil
 		}
 		return 0, errors.ErrUnsupported
@@ -197,8 +196,8 @@ func (b *resuming) Read(p []byte) (int, error) {
 	}
 }
 
-// Seek implements [io.Seeker], as [readers.Seek] does.
-func (b *resuming) Seek(offset int64, whence int) (int64, error) {
+// TrySeek serves [readers.Seek].
+func (b *resuming) TrySeek(offset int64, whence int) (int64, error) {
 	blob, _ := b.current()
 	pos, err := readers.Seek(blob, offset, whence)
 	if err == nil {
