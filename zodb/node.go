@@ -45,38 +45,15 @@ func (o *Object) likelyNode() (node, bool) {
 	return n, ok
 }
 
-func (o *Object) nodeAs(isTree, isSet bool) (n node, ok bool) {
-	n.set = isSet
-	state, _ := o.State.(Tuple)
-	switch {
-	case isTree && o.State == nil:
-		return n, true
-	case isTree && len(state) == 2:
-		n.inner = true
-	case isTree:
-		state = onlyTuple(onlyTuple(state))
+func (o *Object) nodeAs(isTree, isSet bool) (node, bool) {
+	if isTree && o.State == nil {
+		return node{set: isSet}, true
 	}
-	switch len(state) {
-	case 1:
-	case 2:
-		n.link = state[1]
-	default:
-		return n, false
-	}
-	n.items, ok = state[0].(Tuple)
-	if n.inner {
-		return n, len(n.items)%2 == 1
-	}
-	return n, ok && (n.set || len(n.items)%2 == 0)
-}
-
-// onlyTuple returns x if t is (x,), and otherwise nil.
-func onlyTuple(t Tuple) Tuple {
-	if len(t) != 1 {
-		return nil
-	}
-	inner, _ := t[0].(Tuple)
-	return inner
+	s, ok := btrees.Unpack(o.State, isTree, isSet, func(v any) ([]any, bool) {
+		items, ok := v.(Tuple)
+		return items, ok
+	})
+	return node{items: s.Items, link: s.Link, inner: s.Inner, set: isSet}, ok
 }
 
 // Entries returns the entries in the record of a Bucket or Set, or of a BTree or TreeSet that fits

@@ -1,6 +1,8 @@
-// Package btrees merges concurrent changes to objects of Python's BTrees package: buckets, sets,
-// trees and tree sets of all key and value types, and Length. These cause nearly all conflicts in
-// ZODB applications.
+// Package btrees knows the records of Python's BTrees package. [Unpack] interprets the state of a node for
+// every reader in the module, and [ReadNode] and [AppendNode] convert the nodes of package kv.
+//
+// [Merge] merges concurrent changes to buckets, sets, trees and tree sets of all key and value types, and
+// to Length. These cause nearly all conflicts in ZODB applications.
 //
 // It follows the classes' own _p_resolveConflict (MergeTemplate.c, BTreeTemplate.c and Length.py in
 // BTrees 6). Like the pure-Python classes, and unlike the C code, it needs only equality of values,
@@ -139,12 +141,6 @@ func mergeStates(rules rules, class class, old, committed, updated *value) (*val
 	}
 	var buckets [3]*bucket
 	for i, state := range [3]*value{old, committed, updated} {
-		if class.shape == tree || class.shape == treeSet {
-			var err error
-			if state, err = onlyBucket(state); err != nil {
-				return nil, err
-			}
-		}
 		b, err := class.bucketOf(state)
 		if err != nil {
 			return nil, err
@@ -155,7 +151,7 @@ func mergeStates(rules rules, class class, old, committed, updated *value) (*val
 	if err != nil {
 		return nil, err
 	}
-	if class.shape == tree || class.shape == treeSet {
+	if class.isTree() {
 		merged = tupleOf(tupleOf(merged))
 	}
 	return merged, nil
@@ -170,22 +166,4 @@ func mergeLengths(old, committed, updated *value) (*value, error) {
 	}
 	sum := new(big.Int).Add(committed.number(), updated.number())
 	return intOf(sum.Sub(sum, old.number())), nil
-}
-
-// onlyBucket returns the state of a tree's only bucket, which is inlined in the tree's state, or
-// None if the tree is empty.
-func onlyBucket(state *value) (*value, error) {
-	if state.kind == kindNone {
-		return state, nil
-	}
-	if state.kind == kindTuple && len(state.items) == 2 {
-		return nil, conflictTree
-	}
-	for range 2 {
-		if state.kind != kindTuple || len(state.items) != 1 {
-			return nil, errors.New("invalid tree state")
-		}
-		state = state.items[0]
-	}
-	return state, nil
 }

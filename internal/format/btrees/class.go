@@ -3,6 +3,7 @@ package btrees
 import (
 	"errors"
 	"math"
+	"slices"
 	"strings"
 )
 
@@ -62,10 +63,11 @@ func classOf(module, name string) (class, bool) {
 // Container reports whether the named class is a BTree, TreeSet, Bucket or Set, and which of them.
 func Container(module, name string) (isTree, isSet, ok bool) {
 	c, ok := classOf(module, name)
-	return c.shape == tree || c.shape == treeSet, c.isSet(), ok && c.shape != length
+	return c.isTree(), c.isSet(), ok && c.shape != length
 }
 
-func (c class) isSet() bool { return c.shape == set || c.shape == treeSet }
+func (c class) isTree() bool { return c.shape == tree || c.shape == treeSet }
+func (c class) isSet() bool  { return c.shape == set || c.shape == treeSet }
 
 // bucket is the state of a bucket or a set.
 type bucket struct {
@@ -77,30 +79,31 @@ type bucket struct {
 func (b *bucket) done() bool  { return b.at >= len(b.keys) }
 func (b *bucket) key() *value { return b.keys[b.at] }
 
-// bucketOf decodes the state (items,) or (items, next). The items of a bucket alternate between
-// keys and values. None is an empty tree.
+// unpack interprets the state of a node of class c.
+func (c class) unpack(state *value) (State[*value], bool) {
+	if c.isTree() && state.kind == kindNone {
+		return State[*value]{}, true
+	}
+	return Unpack(state, c.isTree(), c.isSet(), func(v *value) ([]*value, bool) { return v.items, v.kind == kindTuple })
+}
+
+// bucketOf decodes the state of a bucket or set, or of a tree that has at most one.
 func (c class) bucketOf(state *value) (*bucket, error) {
-	b := &bucket{}
-	if state.kind == kindNone && (c.shape == tree || c.shape == treeSet) {
-		return b, nil
+	s, ok := c.unpack(state)
+	switch {
+	case s.Inner:
+		return nil, conflictTree
+	case !ok:
+		return nil, errMalformed
+	case s.Link != nil && !s.Link.isStrongReference():
+		return nil, errors.New("the next bucket is not a reference")
 	}
-	if state.kind != kindTuple || len(state.items) < 1 || len(state.items) > 2 || state.items[0].kind != kindTuple {
-		return nil, errors.New("invalid bucket state")
-	}
-	if len(state.items) == 2 {
-		if b.next = state.items[1]; !b.next.isStrongReference() {
-			return nil, errors.New("the next bucket is not a reference")
-		}
-	}
-	items := state.items[0].items
+	b := &bucket{next: s.Link}
 	if c.isSet() {
-		b.keys = items
+		b.keys = s.Items
 	} else {
-		if len(items)%2 != 0 {
-			return nil, errors.New("key has no value")
-		}
-		for i := 0; i < len(items); i += 2 {
-			b.keys, b.values = append(b.keys, items[i]), append(b.values, items[i+1])
+		for pair := range slices.Chunk(s.Items, 2) {
+			b.keys, b.values = append(b.keys, pair[0]), append(b.values, pair[1])
 		}
 	}
 	for _, k := range b.keys {

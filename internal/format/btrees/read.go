@@ -39,24 +39,32 @@ type reader struct {
 	marks  []int // stack heights
 	memo   map[uint32]*value
 	pushed int
+
+	limit      int  // for the size of the record, also with shared values expanded
+	surrogates bool // strings may have lone surrogates, which are not valid UTF-8
 }
 
-// read parses a record. An error is final if the record is of a BTrees class, because any change may
+// read parses a record for a merge. An error is final if the record is of a BTrees class, because any change may
 // hide in a state that cannot be read.
 func read(data []byte) (*record, error) {
-	data, err := pickleref.Prefix(data, maxBytes+1)
+	return (&reader{limit: maxBytes}).read(data, classOfMeta)
+}
+
+// read parses a record whose class classify accepts.
+func (m *reader) read(data []byte, classify func(meta *value) (class, error)) (*record, error) {
+	data, err := pickleref.Prefix(data, m.limit+1)
 	if err != nil {
 		return nil, err
 	}
-	m := &reader{data: data, memo: make(map[uint32]*value)}
+	m.data, m.memo = data, make(map[uint32]*value)
 	r := &record{}
 	if r.protocol, r.meta, err = m.run(); err != nil {
 		return nil, err
 	}
-	if r.class, err = classOfMeta(r.meta); err != nil { // rejects most other classes before their state is read
+	if r.class, err = classify(r.meta); err != nil { // rejects most other classes before their state is read
 		return nil, err
 	}
-	if len(data) > maxBytes {
+	if len(data) > m.limit {
 		return nil, finalError{errors.New("the record is too long")}
 	}
 	second, state, err := m.run()
@@ -154,6 +162,9 @@ func (m *reader) step(op byte, arg, raw []byte) error {
 	case pickle.Appends, pickle.SetItems:
 		return m.update(op, toMark)
 	}
+	if op == pickle.BinUnicode && !m.surrogates && !utf8.Valid(arg) {
+		return errors.New("string is not valid UTF-8")
+	}
 	v, err := scalar(op, arg, raw)
 	if err != nil {
 		return err
@@ -200,7 +211,7 @@ func (m *reader) gather(v *value, n int) error {
 	if err != nil {
 		return err
 	}
-	if err := v.extend(items); err != nil {
+	if err := m.extend(v, items); err != nil {
 		return err
 	}
 	return m.push(v)
@@ -228,7 +239,7 @@ func (m *reader) update(op byte, n int) error {
 			return errTooMany
 		}
 		u := &value{kind: kindUpdate, op: op}
-		if err := u.extend(items); err != nil {
+		if err := m.extend(u, items); err != nil {
 			return err
 		}
 		items = []*value{u}
@@ -236,17 +247,17 @@ func (m *reader) update(op byte, n int) error {
 		return fmt.Errorf("pickle opcode %#x does not apply to its value", op)
 	}
 	m.stack = append(m.stack, v)
-	return v.extend(items)
+	return m.extend(v, items)
 }
 
 // extend adds items to a value that is not in a container yet.
-func (v *value) extend(items []*value) error {
+func (m *reader) extend(v *value, items []*value) error {
 	for _, item := range items {
 		item.closed = true
 		v.global = v.global || item.global && v.kind != kindReference
 		v.size += item.size + len(item.raw) + 1
 		v.depth = max(v.depth, item.depth+1)
-		if v.size > maxBytes || v.depth > maxDepth {
+		if v.size > m.limit || v.depth > maxDepth {
 			return errors.New("the record is too large or too deeply nested")
 		}
 	}
@@ -297,9 +308,6 @@ func scalar(op byte, arg, raw []byte) (*value, error) {
 	case pickle.ShortBinString, pickle.BinString:
 		v.kind, v.text = kindString, arg
 	case pickle.BinUnicode:
-		if !utf8.Valid(arg) {
-			return nil, errors.New("string is not valid UTF-8")
-		}
 		v.kind, v.text = kindText, arg
 	case pickle.Global:
 		v.kind, v.text, v.global = kindGlobal, arg, true
