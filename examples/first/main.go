@@ -1,4 +1,4 @@
-// First commits one object to a mirror of two files. The README shows this program.
+// First commits one key to a mirror of two files. The README shows this program.
 package main
 
 import (
@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/kv"
 )
 
 func main() {
@@ -33,20 +34,30 @@ func run(ctx context.Context, dir string) error {
 	defer mirror.Close()
 
 	// The transaction is serializable. After a conflict, Transact runs the function again.
-	var oid raidstorage.OID
-	tid, err := raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) (err error) {
-		oid, err = tx.Create([]byte("hello"))
-		return err
+	_, err = raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
+		notes, err := kv.Open(tx, "notes")
+		if err != nil {
+			return err
+		}
+		return notes.Put("greeting", []byte("hello"))
 	})
 	if err != nil {
 		return err
 	}
 
-	revision, err := raidstorage.Load(ctx, mirror, oid)
+	var greeting []byte
+	err = raidstorage.View(ctx, mirror, func(tx *raidstorage.Tx) error {
+		notes, err := kv.Open(tx, "notes")
+		if err != nil {
+			return err
+		}
+		greeting, err = notes.Get("greeting")
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	fmt.Printf("object %v is %q since transaction %v\n", oid, revision.Data, tid)
+	fmt.Printf("the greeting is %q\n", greeting)
 	status := mirror.Status()
 	fmt.Printf("the mirror is %v, in sync: %v\n", status.Condition, status.Membership.InSync)
 	return nil

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"path/filepath"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/kv"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -30,6 +32,9 @@ func TestBothFilesHaveTheCommit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		if err := raidstorage.View(t.Context(), s, checkGreeting); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
@@ -38,14 +43,19 @@ func TestBothFilesHaveTheCommit(t *testing.T) {
 	if diff := cmp.Diff(logs[0], logs[1]); diff != "" {
 		t.Errorf("the files differ (-left +right):\n%s", diff)
 	}
-	var data []string
-	oids := make(map[raidstorage.OID]bool)
-	for _, txn := range logs[0] {
-		for _, r := range txn.Records {
-			data, oids[r.OID] = append(data, r.Data), true
-		}
+	if len(logs[0]) != 2 {
+		t.Errorf("two runs committed %d transactions", len(logs[0]))
 	}
-	if diff := cmp.Diff([]string{"hello", "hello"}, data); diff != "" || len(oids) != 2 {
-		t.Errorf("two runs stored %d objects (-want +got):\n%s", len(oids), diff)
+}
+
+func checkGreeting(tx *raidstorage.Tx) error {
+	notes, err := kv.Open(tx, "notes")
+	if err != nil {
+		return err
 	}
+	greeting, err := notes.Get("greeting")
+	if err == nil && string(greeting) != "hello" {
+		err = fmt.Errorf("the greeting is %q", greeting)
+	}
+	return err
 }

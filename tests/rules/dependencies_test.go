@@ -13,7 +13,7 @@ func TestLibraryDoesNotLinkBackupDependencies(t *testing.T) {
 	if err := touch(); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", ".", "./storage", "./filestorage", "./memstorage", "./zeoclient", "./zeoserver", "./zodb")
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", ".", "./storage", "./filestorage", "./memstorage", "./zeoclient", "./zeoserver", "./zodb", "./kv")
 	cmd.Dir, cmd.Stderr = root, t.Output()
 	out, err := cmd.Output()
 	if err != nil {
