@@ -24,10 +24,12 @@
 //
 // # Conflicts and undo
 //
-// Up to 30 neighboring keys share a leaf of a B-tree. A transaction that adds or deletes a key makes the concurrent
-// writers that have used its leaf run again. So does a split, for all writers below the same parent. A new value for
-// an existing key conflicts only with the transactions that use that key. Undo follows the same lines: it takes back
-// a new value until the key changes again, and an addition or deletion until the leaf does.
+// Up to 30 neighboring keys share a leaf of a B-tree. After a commit has added or deleted a key, the concurrent writers
+// that have used its leaf run again. After it has split or removed a leaf, so do all writers below that leaf's parent.
+// A new value for an existing key affects only the writers that use that key.
+//
+// [storage.Revert] takes back a new value until the key changes again, and an addition or deletion until its leaf does.
+// To restore a key at any time, read it in an earlier view, and put it again.
 //
 // # Free space
 //

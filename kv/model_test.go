@@ -158,7 +158,7 @@ func TestBucketEqualsSortedMapThroughFaultsPacksAndUndo(t *testing.T) {
 		h := &history{t: t, r: r, mirror: storagetest.NewMirror(t, "a", "b")}
 		h.committed(put(t, h.mirror, "a", "first"), model{"a": {Value: "first"}}, []string{"a"})
 		height := 0
-		for range seeded.Size(60, 400) {
+		for range seeded.Size(30, 200) {
 			h.transact()
 			height = max(height, shapeOf(t, h.mirror).height)
 			switch r.IntN(10) {

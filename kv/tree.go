@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -183,7 +184,7 @@ func (s *session) splitRoot(root *btrees.Node) error {
 // a server refuses to merge a concurrent insertion by Python into them.
 func (s *session) remove(path []step) error {
 	if leaf := path[len(path)-1]; len(leaf.node.Entries) == 1 {
-		if err := s.unlink(path); err != nil {
+		if err := cmp.Or(s.unlink(path), s.touch(leaf.node.Link)); err != nil {
 			return err
 		}
 	}
@@ -198,6 +199,19 @@ func (s *session) remove(path []step) error {
 		}
 	}
 	return nil
+}
+
+// touch writes the leaf after a removed one, unless that is 0, although it does not change. It may inherit the range of
+// the removed leaf. An undo takes that range back, and must fail once the leaf has further keys, which it would hide.
+func (s *session) touch(next storage.OID) error {
+	if next == 0 {
+		return nil
+	}
+	n, err := s.load(next, 1, nil)
+	if err == nil {
+		s.edit(next, n)
+	}
+	return err
 }
 
 // unlink makes all links to the leaf at the end of path skip it.
