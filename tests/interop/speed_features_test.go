@@ -171,6 +171,7 @@ func TestSpeedOfFeatures(t *testing.T) {
 		{"Commands", commandFeatures(), ""},
 		{"Archives", archiveFeatures(), "`repozo`, `cp`"},
 		{"Go library", libraryFeatures(), "`FileStorage`"},
+		{"Named keys", keyFeatures(), "bbolt"},
 	} {
 		t.Run(group.name, func(t *testing.T) {
 			table.WriteString(tableRow("**"+group.name+"**", "", "", "", group.peer))
