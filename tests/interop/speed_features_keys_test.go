@@ -87,9 +87,9 @@ func shuffledKeys(n int) []string {
 	return keys
 }
 
-// timedAgain times the second run of work, so that caches are warm.
+// timedAgain times the third run of work, because the record cache admits a record at its second load.
 func timedAgain(r *trial, work func() error) time.Duration {
-	check(r.t, work())
+	check(r.t, errors.Join(work(), work()))
 	return r.timed(work)
 }
 
