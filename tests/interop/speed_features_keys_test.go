@@ -87,7 +87,7 @@ func shuffledKeys(n int) []string {
 	return keys
 }
 
-// timedAgain times the third run of work, because the record cache admits a record at its second load.
+// timedAgain times the third run of work. In the second, a mirror still reads many records from its files.
 func timedAgain(r *trial, work func() error) time.Duration {
 	check(r.t, errors.Join(work(), work()))
 	return r.timed(work)
