@@ -267,7 +267,8 @@ func TestPackWithGCFreesDeletedKeysAndKeepsOtherData(t *testing.T) {
 	check(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}))
 	log, err := storagetest.Log(t.Context(), m)
 	check(t, err)
-	if text := fmt.Sprint(log); strings.Contains(text, "secret") || strings.Contains(text, "Blob") || !strings.Contains(text, "not a pickle") {
+	text := fmt.Sprint(log)
+	if strings.Contains(text, "secret") || strings.Contains(text, "Blob") || !strings.Contains(text, "not a pickle") {
 		t.Errorf("the log is %q", text)
 	}
 }

@@ -41,7 +41,8 @@ type records = map[storage.OID]string
 
 // soundRecords returns a bucket with the keys "a" and "m", in the leaves 2 and 3.
 func soundRecords() records {
-	return records{0: mappingOf(text(bucketName) + ref(1)), 1: inner(2, 3), 2: leaf(3, "a"), 3: leaf(0, "m"), 9: mappingOf(text("value") + "C\x01v")}
+	root, value := mappingOf(text(bucketName)+ref(1)), mappingOf(text("value")+"C\x01v")
+	return records{0: root, 1: inner(2, 3), 2: leaf(3, "a"), 3: leaf(0, "m"), 9: value}
 }
 
 func storageWith(t testing.TB, changed records) storage.Storage {
