@@ -136,7 +136,8 @@ func (r *rootObject) with(name string, tree storage.OID) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if at = in.Next; in.Op != pickle.EmptyDict {
+		at = in.Next
+		if in.Op != pickle.EmptyDict {
 			continue
 		}
 		tries++

@@ -30,7 +30,8 @@ func (s *session) find(root storage.OID, key string) (storage.OID, error) {
 		if !n.Inner && !found {
 			return 0, nil
 		}
-		if oid = n.Entries[i].OID; found {
+		oid = n.Entries[i].OID
+		if found {
 			return oid, nil
 		}
 	}
