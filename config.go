@@ -111,7 +111,7 @@ type Config struct {
 
 	// PackLimit, if not nil, keeps packs from removing history that a backup has not copied
 	// yet. It returns the last transaction that is safely archived, or an error that explains
-	// why that is unknown. It must not block. See [Mirror.Pack].
+	// why that is unknown. It must not block. See [Mirror.Pack]. Package backup sets it, and Archives.
 	PackLimit func() (TID, error)
 
 	// Siblings, if not nil, makes packs keep the objects that the other storages of a server refer

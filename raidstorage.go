@@ -120,6 +120,8 @@ type Mirror struct {
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed
 
+	stopOwned func() error // stops the archivers of package backup; nil without them
+
 	subscribers   notify.Subscribers[Invalidation]
 	onPack        notify.Subscribers[packedSize]
 	scrubbing     scrubProgress
@@ -297,8 +299,25 @@ func (m *Mirror) initAllocation() {
 
 // Close stops the mirror. It waits, within the configured timeouts, for any transaction that
 // is finishing, aborts the other transactions, and closes the backends. Further calls block
-// until the first has completed.
+// until the first has completed. A mirror from package backup first completes its backups.
 func (m *Mirror) Close() error {
+	if m.stopOwned == nil {
+		return m.close()
+	}
+	err := m.stopOwned()
+	return errors.Join(err, m.close())
+}
+
+// CloseFirst implements health.Owner.
+func (h healthMonitor) CloseFirst(stop func() error) {
+	var once sync.Once
+	h.m.stopOwned = func() (err error) {
+		once.Do(func() { err = stop() })
+		return err
+	}
+}
+
+func (m *Mirror) close() error {
 	m.mu.Lock()
 	old := m.view.Swap(&view{last: m.view.Load().last, closed: true})
 	m.mu.Unlock()

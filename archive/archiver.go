@@ -75,9 +75,9 @@ func (s Source) validate() error {
 
 // Archiver copies the log of a storage into an archive. It treats the log as its backlog, and
 // never delays a commit. Calls of Run and Sync must not overlap; the other methods may be called at
-// any time.
+// any time. To back up a mirror of your own program, pass the archiver to package backup, which runs it.
 type Archiver struct {
-	privateLink //lint:ignore U1000 the backup jobs of a server use it through opening.Private
+	privateLink //lint:ignore U1000 package backups uses it through opening.Private
 
 	store     Store
 	cfg       Config
@@ -276,6 +276,7 @@ func (ar *Archiver) Run(ctx context.Context, source Source) error {
 // run archives until stop is done. Uploads of the log use work, which lasts longer.
 func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	ar.synced = nil
+	ar.judged = "" // a mirror that is opened again needs the verdict again
 	ar.state.update(func(st *state) { st.source = source.Storage })
 	ar.state.reset(true)
 	defer ar.state.reset(false)

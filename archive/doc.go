@@ -3,7 +3,8 @@
 //
 // [Init] creates an archive in a [Store], and an [Archiver] copies a storage's log into it. To
 // restore, [Open] the archive and call [Archive.Restore]. To read the history without restoring it,
-// choose a transaction with [Archive.Resolve] and call [Point.Iterate].
+// choose a transaction with [Archive.Resolve] and call [Point.Iterate]. Package backup connects
+// archivers to a mirror that your program opens.
 //
 // # Terms
 //

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/backup"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
@@ -22,7 +23,7 @@ func Example() {
 	defer os.RemoveAll(dir)
 
 	store := archive.Dir(dir + "/backup")
-	backup, err := archive.Init(ctx, store, archive.Options{}) // once; afterwards, use archive.Open
+	archived, err := archive.Init(ctx, store, archive.Options{}) // once; afterwards, use archive.Open
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -30,21 +31,13 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	mirror, err := raidstorage.Open(ctx, raidstorage.Config{
-		StateDir:  dir + "/state",
-		Backends:  []raidstorage.Backend{memstorage.Backend("one"), memstorage.Backend("two")},
-		PackLimit: archiver.PackLimit, // a pack keeps what has not been archived
-	})
+	mirror, err := backup.Open(ctx, raidstorage.Config{
+		StateDir: dir + "/state",
+		Backends: []raidstorage.Backend{memstorage.Backend("one"), memstorage.Backend("two")},
+	}, map[string]*archive.Archiver{"local": archiver})
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer mirror.Close()
-
-	running, stop := context.WithCancel(ctx)
-	stopped := make(chan error)
-	go func() {
-		stopped <- archiver.Run(running, archive.Source{Storage: mirror, ID: mirror.Status().Membership.Mirror})
-	}()
 
 	put := func(data string) raidstorage.TID {
 		tid, err := raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
@@ -58,8 +51,7 @@ func Example() {
 	good := put("good")
 	put("mistake")
 
-	stop() // Run uploads the remaining transactions, and returns
-	if err := <-stopped; err != nil {
+	if err := mirror.Close(); err != nil { // uploads the remaining transactions
 		log.Fatal(err)
 	}
 
@@ -68,7 +60,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer restored.Close()
-	if _, err := backup.Restore(ctx, restored, archive.Target{At: good}); err != nil {
+	if _, err := archived.Restore(ctx, restored, archive.Target{At: good}); err != nil {
 		log.Fatal(err)
 	}
 	rev, err := raidstorage.Load(ctx, restored, 1)

@@ -7,9 +7,11 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/backups"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -32,7 +34,7 @@ func (o *Opened) Backups(mirror string) (all []BackupStatus) {
 }
 
 // backupJobs validates the backups, and starts nothing.
-func (m *Mirror) backupJobs() (all []jobs.Backup, err error) {
+func (m *Mirror) backupJobs() (all []backups.Backup, err error) {
 	tempDir := func(disks *tempdir.Disks) string { return firstResponsive(disks, m.ownTempDirs()) }
 	for _, v := range m.Backups {
 		store, err := v.Store()
@@ -47,10 +49,14 @@ func (m *Mirror) backupJobs() (all []jobs.Backup, err error) {
 		if v.RestoreIfMissing { // only a new run records the mount points
 			section.dirs = strings.Join(slices.Sorted(slices.Values(m.Dirs())), "\n")
 		}
-		all = append(all, jobs.Backup{
+		var args []string
+		if archiveurl.Scheme(v.URL) != "s3" { // only the section has all the settings of a bucket
+			args = cmdline.ArchiveArgs(v.URL, v.KeyFile)
+		}
+		all = append(all, backups.Backup{
 			Name:             v.Name,
 			URL:              v.URL,
-			KeyFile:          v.KeyFile,
+			Args:             args,
 			Interval:         v.Interval,
 			Retention:        v.Retention,
 			NoExpire:         v.NoExpire,
@@ -76,9 +82,9 @@ func (m *Mirror) mountPoints(host string) (points []string) {
 }
 
 // prepareBackups returns the backups of a mirror that is about to be opened.
-func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*jobs.BackupSet, error) {
-	backups, err := k.backupJobs()
-	o.backups[name] = jobs.NewBackupSet(backups, logger)
+func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*backups.Set, error) {
+	all, err := k.backupJobs()
+	o.backups[name] = backups.NewSet(all, logger)
 	return o.backups[name], err
 }
 

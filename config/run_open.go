@@ -28,6 +28,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
@@ -58,8 +59,8 @@ type Opened struct {
 	// These are closed in this order. stores are the membership stores of a term, and locks protect temporary files.
 	closers, storages, stores, locks []resource
 
-	backups   map[string]*jobs.BackupSet // by mirror name
-	spools    map[string]*spool          // by storage name
+	backups   map[string]*backups.Set // by mirror name
+	spools    map[string]*spool       // by storage name
 	published atomic.Pointer[published]
 	siblings  *siblings.Set
 	disks     turns.Disks     // of all storages
@@ -76,7 +77,7 @@ func newOpened(term Term, exporters map[string]*remote.Exporter) *Opened {
 		Mirrors:    make(map[string]*raidstorage.Mirror),
 		Monitors:   make(map[string]*monitor.Monitor),
 		Schedulers: make(map[string]*autopack.Scheduler),
-		backups:    make(map[string]*jobs.BackupSet),
+		backups:    make(map[string]*backups.Set),
 		spools:     make(map[string]*spool),
 		backends:   termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
 		term:       term,
@@ -149,7 +150,7 @@ func (o *Opened) Close() error {
 		file.SaveOnClose()
 	}
 	var errs []error
-	for _, s := range o.Schedulers { // first, because a closed backup no longer limits a pack
+	for _, s := range o.Schedulers { // first, because a pack would wait for a closed backup
 		errs = append(errs, s.Close())
 	}
 	for _, stage := range [][]resource{o.closers, o.storages, o.stores, o.locks} {

@@ -11,8 +11,8 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/storage"
@@ -24,7 +24,7 @@ type openFunc = func(context.Context) (storage.Storage, error)
 // published holds the maps of an [Opened] for the goroutines that run while mirrors are opened or closed. It is immutable.
 type published struct {
 	storages map[string]storage.Storage
-	backups  map[string]*jobs.BackupSet
+	backups  map[string]*backups.Set
 	spools   map[string]*spool
 }
 
@@ -123,7 +123,7 @@ func (o *Opened) opener(c *Config, v Storage, logger *slog.Logger, start opening
 }
 
 func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logger, start opening.Start) (openFunc, error) {
-	backups, err := o.prepareBackups(v.Name, k, logger)
+	backupSet, err := o.prepareBackups(v.Name, k, logger)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +136,7 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 	if err != nil {
 		return nil, err
 	}
-	backups.Attach(&cfg)
+	backupSet.Attach(&cfg)
 	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
 	if o.term == nil {
 		return k.standaloneOpener(v.Name, cfg, start), nil

@@ -16,7 +16,8 @@ import (
 )
 
 // NewCollector returns a collector of the metrics of m, and of the archivers that back it up. The keys of backups,
-// which may be nil, become the label "backup". An archiver's alerts count as warnings of the kind "backup-KIND".
+// which may be nil, become the label "backup". Pass the same map as to Open in package backup. An archiver's alerts
+// count as warnings of the kind "backup-KIND".
 //
 // The label "mirror" is [raidstorage.Config.Name], so the mirrors in one registry need different names.
 // A scrape reads only the status, and does not wait for any backend or archive.

@@ -151,11 +151,11 @@ func starters() []string {
 		"door/relay.go relay",                                               // waits itself
 		"door/relay.go readEarlyInput",                                      // earlyInput.stop waits
 		"config/blob_dir.go recordNewBlobDirs",                              // waits itself
-		"config/internal/jobs/backup.go Start",                              // BackupSet.Close waits
-		"config/internal/jobs/backup.go replace",                            // BackupSet.Close waits, unless a disk hangs
-		"config/internal/jobs/backup.go watchClaims",                        // waits itself
+		"internal/mirror/backups/set.go Start",                              // Set.Close waits
+		"internal/mirror/backups/set.go startRunnersLocked",                 // Set.Close waits, unless a disk hangs
+		"internal/mirror/backups/set.go watchClaims",                        // waits itself
 		"internal/inspect/past/together.go RewindAll",                       // waits itself
-		"config/internal/jobs/backup.go runWithKey",                         // waits itself
+		"internal/mirror/backups/set.go runWithKey",                         // waits itself
 		"config/run_term.go MirrorStands",                                   // waits itself
 		"internal/state/migrate/referrers.go StartCopier",                   // Close waits
 		"internal/state/migrate/copy.go NewCopyingStore",                    // Close waits

@@ -27,6 +27,8 @@ func mayImport(from, to string) bool {
 		return in(from, "internal/testkit", "tests", "filestorage/internal/logtest")
 	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
 		return true
+	case from == "backup", from == "internal/mirror/backups": // they connect archivers to a mirror
+		return to == "" || to == "storage" || to == "archive" || in(to, "internal/base", "internal/disk", "internal/mirror", "internal/text")
 	case from == "storage": // every backend links the contract
 		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon", "internal/format/checksum")
 	case to == "storage":

@@ -1,4 +1,4 @@
-// Package jobs has what runs in the background for an opened configuration: backups, the watch of the state
+// Package jobs has what runs in the background for an opened configuration: the watch of the state
 // directory, and the packs of a temporary storage. It knows no configuration syntax.
 //
 // It is tested through opened configurations, in the tests of config and cmd/zeoraid.

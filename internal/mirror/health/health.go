@@ -33,6 +33,13 @@ type Blocker interface {
 	Hold(until <-chan struct{})
 }
 
+// Owner is implemented by the Monitor of a mirror in this process.
+type Owner interface {
+	// CloseFirst makes the mirror's Close begin with a call of stop, during which the mirror still works. Call it at most
+	// once, before the mirror is shared.
+	CloseFirst(stop func() error)
+}
+
 // Replicated is implemented by the Monitor of a mirror in this process.
 type Replicated interface {
 	// Replicas returns the in-sync backends by name, for reading. A failed read degrades none.

@@ -1,4 +1,7 @@
-package jobs
+// Package backups runs the archivers of one mirror, and gives the mirror their protection: packs wait for them,
+// repairs read from them, their alerts become warnings, and commits stop if an archive shows that the mirror is
+// outdated (block.go). The server and package backup both use it.
+package backups
 
 import (
 	"bytes"
@@ -20,7 +23,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
@@ -38,12 +40,18 @@ const (
 // alertFailing is the kind of alert for an error that the archiver has not classified yet.
 const alertFailing = "failing"
 
-// Backup is what an archiver needs from a <backup> section and its mirror.
+// Backup is an archiver, or what a <backup> section and its mirror supply to create one.
 type Backup struct {
-	Name, URL, KeyFile         string
+	Name string
+	// Archiver is the archiver of a Go program. If it is set, the fields below are not.
+	Archiver *archive.Archiver
+
+	URL                        string
 	Interval, Retention        time.Duration
 	NoExpire, RestoreIfMissing bool
 	Store                      archive.Store
+	// Args are the arguments with which a command opens the archive, or nil if it needs the section.
+	Args []string
 	// Section is comparable. A backup whose section is unchanged keeps running.
 	Section any
 	// Options reads the key file.
@@ -54,16 +62,16 @@ type Backup struct {
 	Mounts func(host string) []string
 }
 
-// BackupStatus is the state of a running [Backup].
-type BackupStatus struct {
+// Status is the state of a running [Backup].
+type Status struct {
 	Name string
 	URL  string
 	archive.Status
 }
 
-// BackupSet runs the archivers of one mirror. It exists before the mirror is opened, so that it also
+// Set runs the archivers of one mirror. It exists before the mirror is opened, so that it also
 // limits a pack that the mirror resumes by itself.
-type BackupSet struct {
+type Set struct {
 	// Related means that the server has other mirrors.
 	Related atomic.Bool
 
@@ -91,31 +99,32 @@ type backupRunner struct {
 	stop     context.CancelFunc // nil until it is started
 	archiver *archive.Archiver  // nil until the key has been read
 	err      error              // why archiver is nil
+	flushErr error              // of the final upload of cfg.Archiver; read it only after done is closed
 	outdated error              // why commits are blocked
 	awaited  bool               // commits wait for its first answer
 }
 
 func newBackupRunners(backups []Backup) (all []*backupRunner) {
 	for _, v := range backups {
-		all = append(all, &backupRunner{cfg: v, created: time.Now(), done: make(chan struct{})})
+		all = append(all, &backupRunner{cfg: v, archiver: v.Archiver, created: time.Now(), done: make(chan struct{})})
 	}
 	return all
 }
 
-// NewBackupSet returns the backups of a mirror that is about to be opened. It starts nothing.
-func NewBackupSet(backups []Backup, logger *slog.Logger) *BackupSet {
-	return &BackupSet{logger: logger, runners: newBackupRunners(backups)}
+// NewSet returns the backups of a mirror that is about to be opened. It starts nothing.
+func NewSet(backups []Backup, logger *slog.Logger) *Set {
+	return &Set{logger: logger, runners: newBackupRunners(backups)}
 }
 
 // Attach makes the mirror that cfg configures consult the backups. s may be nil.
-func (s *BackupSet) Attach(cfg *raidstorage.Config) {
+func (s *Set) Attach(cfg *raidstorage.Config) {
 	if s != nil {
 		cfg.PackLimit, cfg.Archives = s.PackLimit, s.archives
 	}
 }
 
 // Start starts the archivers of an open mirror. Only commits wait for the archives.
-func (s *BackupSet) Start(m *raidstorage.Mirror, host string, term uint64) {
+func (s *Set) Start(m *raidstorage.Mirror, host string, term uint64) {
 	record := m.Status().Membership
 	// An ordinary start empties the range once anything has been committed.
 	forced := record.GivenUp != nil && record.GivenUp.After != record.GivenUp.Through
@@ -126,16 +135,18 @@ func (s *BackupSet) Start(m *raidstorage.Mirror, host string, term uint64) {
 		}
 	})
 	s.holdCommits()
-	s.replace(slices.Clone(s.runners), false)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.startRunnersLocked()
 }
 
 // Replace makes next the set of backups. Those that are unchanged keep running.
-func (s *BackupSet) Replace(next []Backup) {
-	s.replace(newBackupRunners(next), false)
+func (s *Set) Replace(next []Backup) {
+	s.replace(newBackupRunners(next))
 	s.updateBlock()
 }
 
-func (s *BackupSet) replace(next []*backupRunner, closing bool) {
+func (s *Set) replace(next []*backupRunner) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -155,9 +166,14 @@ func (s *BackupSet) replace(next []*backupRunner, closing bool) {
 			s.retired = append(s.retired, old)
 		}
 	}
-	s.runners, s.closed = next, closing
+	s.runners = next
+	s.startRunnersLocked()
+}
+
+// startRunnersLocked starts the runners that are new.
+func (s *Set) startRunnersLocked() {
 	predecessors := slices.Clone(s.retired)
-	for _, r := range next {
+	for _, r := range s.runners {
 		if r.stop != nil {
 			continue
 		}
@@ -166,7 +182,12 @@ func (s *BackupSet) replace(next []*backupRunner, closing bool) {
 		go func() { // Close waits, unless a disk hangs
 			defer close(r.done)
 			awaitRunners(predecessors) // one of them may be writing to the same archive
-			s.run(ctx, r)
+			if archiver := r.cfg.Archiver; archiver != nil {
+				s.follow(r, archiver)
+				r.flushErr = archiver.Run(ctx, s.source)
+			} else {
+				s.run(ctx, r)
+			}
 		}()
 	}
 }
@@ -193,16 +214,12 @@ func awaitRunners(all []*backupRunner) {
 }
 
 // loggerOf returns the logger of r, which directs the commands in hints to its archive.
-func (s *BackupSet) loggerOf(r *backupRunner) *slog.Logger {
-	var args []string
-	if archiveurl.Scheme(r.cfg.URL) != "s3" { // only the section has all the settings of a bucket
-		args = cmdline.ArchiveArgs(r.cfg.URL, r.cfg.KeyFile)
-	}
-	return cmdline.WithBackup(s.logger, r.cfg.Name, args)
+func (s *Set) loggerOf(r *backupRunner) *slog.Logger {
+	return cmdline.WithBackup(s.logger, r.cfg.Name, r.cfg.Args)
 }
 
-// run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
-func (s *BackupSet) run(ctx context.Context, r *backupRunner) {
+// run creates the archiver of a section, and archives until ctx is done. It retries a key file that is missing, malformed or wrong.
+func (s *Set) run(ctx context.Context, r *backupRunner) {
 	logger, disks := s.loggerOf(r), new(tempdir.Disks)
 	var points []string
 	if r.cfg.RestoreIfMissing {
@@ -261,7 +278,7 @@ func (r *backupRunner) watchClaims(ctx context.Context, source archive.Source, r
 
 // runWithKey runs archiver until ctx is done, or until it is refused and the key file holds another
 // key. A reload would not notice that, because the configuration is unchanged.
-func (s *BackupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
+func (s *Set) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, stop := context.WithCancel(ctx)
@@ -280,7 +297,7 @@ func (s *BackupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, 
 }
 
 // PackLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.
-func (s *BackupSet) PackLimit() (limit storage.TID, err error) {
+func (s *Set) PackLimit() (limit storage.TID, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	limit = storage.MaxTID
@@ -298,7 +315,7 @@ func (s *BackupSet) PackLimit() (limit storage.TID, err error) {
 
 // archives implements [raidstorage.Config.Archives]. It looks up each archiver when it is used, because
 // a scrub can begin before the archivers have started.
-func (s *BackupSet) archives() (all []raidstorage.Archive) {
+func (s *Set) archives() (all []raidstorage.Archive) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.runners {
@@ -333,7 +350,7 @@ func (s *BackupSet) archives() (all []raidstorage.Archive) {
 	return all
 }
 
-func (s *BackupSet) status() (all []BackupStatus) {
+func (s *Set) status() (all []Status) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.runners {
@@ -355,13 +372,17 @@ func (s *BackupSet) status() (all []BackupStatus) {
 			}
 			st.Alerts[i].Hint = target.Complete(a.Hint)
 		}
-		all = append(all, BackupStatus{Name: r.cfg.Name, URL: r.cfg.Store.Name(), Status: st})
+		status := Status{Name: r.cfg.Name, Status: st}
+		if r.cfg.Store != nil {
+			status.URL = r.cfg.Store.Name()
+		}
+		all = append(all, status)
 	}
 	return all
 }
 
 // returnHint returns the advice to restore a run of the archive of r.
-func (s *BackupSet) returnHint(target cmdline.Target, r *backupRunner, run string) string {
+func (s *Set) returnHint(target cmdline.Target, r *backupRunner, run string) string {
 	const caution = "first rule out a clone of this server; then, "
 	if target.Config == "" {
 		return caution + "to get them back, restore run " + run
@@ -378,7 +399,7 @@ func (s *BackupSet) returnHint(target cmdline.Target, r *backupRunner, run strin
 
 // Refresh returns the status, and updates the mirror's warnings to match it. A mirror has one
 // warning of each kind, which names all the backups concerned.
-func (s *BackupSet) Refresh() []BackupStatus {
+func (s *Set) Refresh() []Status {
 	s.refreshing.Lock()
 	defer s.refreshing.Unlock()
 	all, active := s.status(), make(map[string]raidstorage.Warning)
@@ -408,8 +429,8 @@ func (s *BackupSet) Refresh() []BackupStatus {
 	return all
 }
 
-// Open opens the archives for reading.
-func (s *BackupSet) Open(ctx context.Context) (all []*archive.Archive, err error) {
+// Open opens the archives of the sections for reading.
+func (s *Set) Open(ctx context.Context) (all []*archive.Archive, err error) {
 	s.mu.Lock()
 	runners := slices.Clone(s.runners)
 	s.mu.Unlock()
@@ -427,10 +448,23 @@ func (s *BackupSet) Open(ctx context.Context) (all []*archive.Archive, err error
 	return all, nil
 }
 
-// Close stops the archivers after their final upload. A failed upload is only logged.
-func (s *BackupSet) Close() error {
+// Close stops the archivers after their final upload. It returns the failed uploads of a Go program's archivers,
+// and only logs those of sections. The stopped archivers still limit packs.
+func (s *Set) Close() error {
 	s.stop()
-	s.replace(nil, true)
-	awaitRunners(s.retired) // constant once the set is closed
-	return nil
+	s.mu.Lock()
+	s.closed = true // runners and retired are now constant
+	s.mu.Unlock()
+	for _, r := range s.runners {
+		r.stop()
+	}
+	awaitRunners(slices.Concat(s.retired, s.runners))
+	var errs []error
+	for _, r := range s.runners {
+		if r.cfg.Archiver != nil {
+			<-r.done // the program has chosen the archiver's FlushTimeout, which bounds this wait
+			errs = append(errs, r.flushErr)
+		}
+	}
+	return errors.Join(errs...)
 }

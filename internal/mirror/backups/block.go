@@ -1,4 +1,4 @@
-package jobs
+package backups
 
 // A mirror refuses commits while an archive shows that it is outdated (rules B19, O7). The archive is no
 // lease, though: one that does not answer blocks nothing.
@@ -18,7 +18,7 @@ import (
 const answerTimeout = 3 * time.Second
 
 // holdCommits makes commits wait for the first answer of each archive. No runner has started yet.
-func (s *BackupSet) holdCommits() {
+func (s *Set) holdCommits() {
 	for _, r := range s.runners {
 		r.awaited = true
 	}
@@ -28,16 +28,16 @@ func (s *BackupSet) holdCommits() {
 	s.updateBlock()
 }
 
-func (s *BackupSet) blocker() health.Blocker { return health.Of(s.mirror).(health.Blocker) }
+func (s *Set) blocker() health.Blocker { return health.Of(s.mirror).(health.Blocker) }
 
 // follow makes the block follow the verdicts of archiver.
-func (s *BackupSet) follow(r *backupRunner, archiver *archive.Archiver) {
+func (s *Set) follow(r *backupRunner, archiver *archive.Archiver) {
 	verdict := func(outdated error, run string) { s.setVerdict(r, outdated, run) }
 	opening.Private[*archive.Archiver]().Judge(archiver, verdict, func() { s.setAnswered(r) })
 }
 
 // setVerdict records why the archive of r forbids commits, or nil. run restores what the mirror lacks, unless it is "".
-func (s *BackupSet) setVerdict(r *backupRunner, outdated error, run string) {
+func (s *Set) setVerdict(r *backupRunner, outdated error, run string) {
 	var cause error
 	if outdated != nil {
 		logger := s.loggerOf(r)
@@ -56,7 +56,7 @@ func (s *BackupSet) setVerdict(r *backupRunner, outdated error, run string) {
 }
 
 // setAnswered ends the wait for the archive of r.
-func (s *BackupSet) setAnswered(r *backupRunner) {
+func (s *Set) setAnswered(r *backupRunner) {
 	s.mu.Lock()
 	r.awaited = false
 	s.mu.Unlock()
@@ -64,7 +64,7 @@ func (s *BackupSet) setAnswered(r *backupRunner) {
 }
 
 // updateBlock passes the state of the current runners to the mirror. A closed set leaves the block as it is.
-func (s *BackupSet) updateBlock() {
+func (s *Set) updateBlock() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {

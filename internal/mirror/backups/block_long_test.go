@@ -1,6 +1,6 @@
 //go:build long
 
-package jobs
+package backups
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package jobs
+package backups
 
 import (
 	"context"
@@ -51,7 +51,7 @@ type machine struct {
 	link    *link
 	term    uint64
 	mirror  *raidstorage.Mirror
-	backups *BackupSet
+	backups *Set
 }
 
 func (m *machine) ok(err error) {
@@ -83,7 +83,7 @@ func (m *machine) backup(interval time.Duration) []Backup {
 
 func (m *machine) start() {
 	m.mirror = m.Start()
-	backups := NewBackupSet(m.backup(time.Second), slog.New(slog.DiscardHandler))
+	backups := NewSet(m.backup(time.Second), slog.New(slog.DiscardHandler))
 	backups.Start(m.mirror, "host", m.term)
 	m.T.Cleanup(func() { backups.Close() })
 	m.backups = backups

@@ -1,0 +1,64 @@
+// Package backup opens a mirror with continuous backups, which protect it as a <backup> section protects a mirror
+// of the zeoraid server.
+//
+// Create each archive once, with [archive.Init]. Do not create it at every start: if its disk is not mounted,
+// that would begin an empty archive on the wrong disk. Package archive also restores and verifies archives.
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/backups"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+)
+
+// Open is like [raidstorage.Open], and also runs the archivers until the mirror is closed. The keys of archivers name
+// the backups in warnings and reports. NewCollector in package metrics takes the same map.
+//
+//   - A pack keeps the history that an archive still lacks.
+//   - Reads, verifications and resyncs take from the archives what no backend has intact.
+//   - Each [archive.Alert] is a warning of the kind "backup-KIND" in [raidstorage.Mirror.Status].
+//   - Commits fail with a [*raidstorage.UnavailableError] while an archive shows that the mirror is outdated: it lacks
+//     archived commits, or another mirror has replaced it. Restore it, or accept its state with [archive.Archive.Adopt].
+//   - [raidstorage.Mirror.Close] first uploads the remaining transactions, within [archive.Config.FlushTimeout]. If
+//     that fails, it still closes the mirror, and returns the error.
+//
+// Open does not wait for an archive. In its first 3 seconds, the mirror delays commits until all archives have
+// answered. After that, an unreachable archive causes only a warning, and holds back packs. So does the archive of
+// another database: a mirror that has lost all its files and its state directory starts empty, with the warning
+// "backup-refused".
+//
+// Do not call Run or Sync of the archivers, and do not give them to another mirror until this one is closed. Each one
+// verifies its archive by restoring it to [archive.Options.TempDir], which therefore needs space for the database.
+// Open sets cfg.PackLimit and cfg.Archives, and returns a [*raidstorage.InvalidError] if they are set already.
+func Open(ctx context.Context, cfg raidstorage.Config, archivers map[string]*archive.Archiver) (*raidstorage.Mirror, error) {
+	const op = "open mirror with backups"
+	if cfg.PackLimit != nil || cfg.Archives != nil {
+		return nil, &raidstorage.InvalidError{Op: op, Reason: "Config.PackLimit or Config.Archives is set"}
+	}
+	var all []backups.Backup
+	for _, name := range slices.Sorted(maps.Keys(archivers)) {
+		if archivers[name] == nil {
+			return nil, &raidstorage.InvalidError{Op: op, Reason: fmt.Sprintf("archiver %q is nil", name)}
+		}
+		all = append(all, backups.Backup{Name: name, Archiver: archivers[name]})
+	}
+	set := backups.NewSet(all, cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)))
+	set.Attach(&cfg)
+	mirror, err := raidstorage.Open(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	host, _ := os.Hostname() // only for display
+	set.Start(mirror, host, 0)
+	health.Of(mirror).(health.Owner).CloseFirst(set.Close)
+	return mirror, nil
+}
