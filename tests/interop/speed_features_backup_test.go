@@ -1,0 +1,33 @@
+//go:build interop && compare
+
+package interop_test
+
+import (
+	"errors"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/backup"
+	"github.com/zeoraid/raidstorage/filestorage"
+)
+
+// embeddedBackupFeatures have the peer and the databases of the rows of Transact, so the difference is the cost of a backup.
+func embeddedBackupFeatures() []feature {
+	file := peer{"`FileStorage`", wholeWork("commit", "file:$copy")}
+	return []feature{{"`Transact` with `backup.Open`", transactWithBackup, file, []sized{{tinyTransactions, 1000}, {hugeTransaction, 20000}}}}
+}
+
+// transactWithBackup times the commits of the layout to an empty mirror, and its Close, which completes the backup.
+func transactWithBackup(r *trial) time.Duration {
+	archiver, err := archive.NewArchiver(archive.Dir(r.expand("$newArchive")), archive.Config{Options: archive.Options{TempDir: r.t.TempDir()}})
+	check(r.t, err)
+	cfg := raidstorage.Config{StateDir: r.t.TempDir()}
+	for _, name := range []string{"a", "b"} {
+		dir := r.t.TempDir()
+		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"}))
+	}
+	mirror, err := backup.Open(r.ctx, cfg, map[string]*archive.Archiver{"local": archiver})
+	check(r.t, err)
+	return r.timed(func() error { return errors.Join(commitLayout(r, mirror), mirror.Close()) })
+}
