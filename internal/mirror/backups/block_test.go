@@ -93,6 +93,9 @@ func (m *machine) start() {
 func (m *machine) stop() {
 	time.Sleep(15 * time.Second)
 	m.ok(errors.Join(m.backups.Close(), m.mirror.Close()))
+	if all := m.backups.Refresh(); all != nil {
+		m.T.Errorf("the status lists stopped backups: %v", all)
+	}
 }
 
 // work runs the machine for one commit.

@@ -353,6 +353,9 @@ func (s *Set) archives() (all []raidstorage.Archive) {
 func (s *Set) status() (all []Status) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.closed {
+		return nil
+	}
 	for _, r := range s.runners {
 		st := archive.Status{Lag: time.Since(r.created)}
 		if r.archiver != nil {
