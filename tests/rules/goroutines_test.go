@@ -14,7 +14,7 @@ func starters() []string {
 		"raidstorage.go start",                          // Mirror.run: Close waits
 		"tests/mutation/main.go run",                    // waits itself
 		"tests/mutation/suite.go prepareSuite",          // waits itself
-		"raidstorage.go Close",                          // waits itself
+		"raidstorage.go close",                          // waits itself
 		"internal/mirror/packcheck/before.go EqualSums", // waits itself
 		"pack_staged.go prepareTogether",                // waits itself
 		"pack_staged.go switchAll",                      // waits itself

@@ -46,7 +46,7 @@ func mayImport(from, to string) bool {
 	case in(to, "internal"):
 		return true
 	case to == "zodb":
-		return in(from, "internal/inspect")
+		return in(from, "internal/inspect", "kv")
 	case to == "archive": // stores implement its interface, it holds the consistent points, and it has metrics
 		return in(from, "archive", "metrics", "internal/multidb/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
@@ -73,7 +73,8 @@ func mayImportModule(from, path string) bool {
 		return from != "" // the root is portable
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
-		return from == "admin" || from == "metrics" || from == "internal/mirror/promstatus" // a mirror alone links no Prometheus
+		users := []string{"admin", "metrics", "internal/mirror/promstatus", "examples/fileserver"}
+		return slices.Contains(users, from) // a mirror alone links no Prometheus
 	}
 	if strings.HasPrefix(path, "github.com/klauspost/compress/") || path == "filippo.io/age" {
 		return from == "archive"
