@@ -12,7 +12,7 @@
 //	})
 //
 // The database maps an [OID] to opaque bytes, and keeps earlier revisions until a pack.
-// Transactions are serializable:
+// Package kv stores values by name in it. Transactions are serializable:
 //
 //	_, err = raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
 //		data, err := tx.Get(1)
@@ -34,8 +34,8 @@
 //   - [Status] reports the health of the mirror.
 //
 // [Follow] is a change feed, [Copy] copies a database, and [Mirror.Pack] frees space. [Load] and
-// [Update] work with explicit serials and undo. Package archive makes continuous backups,
-// package zeoserver serves a mirror to Python, and packages admin and monitor report on it.
+// [Update] work with explicit serials and undo. Package backup opens a mirror with continuous backups,
+// package zeoserver serves it to Python, and packages metrics, admin and monitor report on it.
 // Package zodb reads the Python objects in the records.
 //
 // The documentation of [Mirror] groups its main methods by task. The other types serve those methods, or
@@ -63,6 +63,21 @@
 // The membership record decides which backends are authoritative. If [Config.StateDir]
 // or the [Register] is lost while the backends differ, an operator must choose among
 // them with [Config.Force].
+//
+// # Corner cases
+//
+//   - After a crash, tids can be up to 15 seconds ahead of the clock, so [ViewAt] for a time can lack commits
+//     that were made just before it.
+//   - A mirror reuses an oid only if it has lost both commits and its state directory. A single file and
+//     Python's server can reuse that of a deleted object, after a pack and a restart.
+//   - [View], [Follow] and [Copy] see every completed commit, also through a standby or a proxy. The exceptions
+//     are [Mirror.Stale], and a server that has opened its file read-only.
+//   - A read-only file can show a commit just before it is durable. If it is renamed or removed, it is read
+//     until another file has its name.
+//   - Only its file shows that an object has a blob, unless its record is a ZODB.blob.Blob pickle, as with
+//     package kv. If every backend that answers has lost that file, the object has no blob. If the record is a
+//     pickle of another class, [Follow] and [Copy] can also miss a blob that just one backend has lost: if the
+//     object's directory is lost too, or if they read a backend on another host, or a standby's own.
 //
 // # Terminology
 //

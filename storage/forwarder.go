@@ -28,7 +28,18 @@ import (
 //	         CurrentRecords and Restore
 //
 // Hiding [Mender] through Supports is no substitute, because the backend then cannot get back the blobs
-// that it loses. Test the wrapper with storagetest.RunMirrored.
+// that it loses. Without its own StageBlob, a wrapper that transforms blobs makes a mirror refuse that repair.
+// Below such a wrapper, a damaged blob may not be repaired in place: move the file that the warning names away,
+// recover the backend if it has failed, and verify again. Test the wrapper with storagetest.RunMirrored.
+//
+// A wrapper that transforms records must be deterministic, must return a [*CorruptError] for a wrong key, and must
+// never produce a pickle. The file below it needs a References function that reverses the transformation. If that is
+// missing, fails or panics, a pack with GC removes nothing, unless another backend can find the garbage.
+// filestorage.Check and Recover need InspectOptions.Opaque for such a file.
+//
+// To apply a wrapper, replace the Open function of a [Backend], as examples/wrap does. A wrapper that does not embed
+// a Forwarder needs the method Unwrap() Storage. Otherwise files cannot repair each other in place, and a ZEO
+// server misses a mirror's direct commits and rewinds.
 //
 // If Inner lacks an optional interface, its methods return an [*UnsupportedError] or, if they
 // cannot return an error, do nothing.

@@ -23,6 +23,7 @@ import (
 // the backend's files are removed, its Open must fail if [storage.MustExist] is true, and its [storage.Checker] must fail too.
 //
 // A fault that cannot be injected into the backend gets no subtest. RunMirrored logs those faults, and what each one needs.
+// It does not kill the process, so it cannot show that Finish is durable.
 //
 // newBackend returns an empty backend that keeps its files, if it has any, in the empty directory dir. The mirror opens and
 // closes it several times. Test a wrapper around a backend of package filestorage with a BlobDir: the suite damages only

@@ -1,6 +1,17 @@
 // Package minimal is the smallest useful backend: it implements [storage.Storage] and
 // [storage.Txn], and no optional interface. It keeps its log in a slice and searches it linearly.
 // A real backend would keep an index, and would make each transaction durable in Finish.
+//
+// A backend that is to be mirrored should also implement these interfaces:
+//
+//   - [storage.RecordIterator]. Otherwise a verification does not compare its current objects, and it cannot
+//     rejoin after a move or a full comparison.
+//   - [storage.Truncater]. Otherwise it must be emptied by hand if it holds a commit that the mirror has rolled
+//     back. A backend that returns a [*storage.CorruptError] must be emptied in any case.
+//   - [storage.Checker]. Otherwise an idle mirror may not notice a lost disk.
+//
+// During an outage of a backend that lacks blobs, undo or packs, a mirror still refuses them. It accepts them once
+// that backend is disabled, or after a restart without it. After a blob or a pack, the backend cannot rejoin.
 package minimal
 
 import (
