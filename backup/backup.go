@@ -8,6 +8,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
@@ -31,10 +33,10 @@ import (
 //   - [raidstorage.Mirror.Close] first uploads the remaining transactions, within [archive.Config.FlushTimeout]. If
 //     that fails, it still closes the mirror, and returns the error.
 //
-// Open does not wait for an archive. In its first 3 seconds, the mirror delays commits until all archives have
-// answered. After that, an unreachable archive causes only a warning, and holds back packs. So does the archive of
-// another database: a mirror that has lost all its files and its state directory starts empty, with the warning
-// "backup-refused".
+// Open waits for the archives only if the mirror is empty. It returns [archive.ErrForeign] if one of them holds the
+// database of another mirror, as after the loss of all files and the state directory. In its first 3 seconds, the
+// mirror delays commits until all archives have answered. An unreachable archive causes only a warning, and holds
+// back packs.
 //
 // Do not call Run or Sync of the archivers, and do not give them to another mirror until this one is closed. Each one
 // verifies its archive by restoring it to [archive.Options.TempDir], which therefore needs space for the database.
@@ -57,8 +59,26 @@ func Open(ctx context.Context, cfg raidstorage.Config, archivers map[string]*arc
 	if err != nil {
 		return nil, err
 	}
+	if err := checkLoss(ctx, mirror, all); err != nil {
+		return nil, errors.Join(err, mirror.Close())
+	}
 	host, _ := os.Hostname() // only for display
 	set.Start(mirror, host, 0)
 	health.Of(mirror).(health.Owner).CloseFirst(set.Close)
 	return mirror, nil
+}
+
+// checkLoss keeps an empty mirror from being served in place of an archived database (rule O5).
+func checkLoss(ctx context.Context, mirror *raidstorage.Mirror, all []backups.Backup) error {
+	if last, err := mirror.LastTID(ctx); err != nil || last != 0 {
+		return err
+	}
+	id := mirror.Status().Membership.Mirror
+	for _, b := range all {
+		err := opening.Private[*archive.Archiver]().CheckEmpty(ctx, b.Archiver, id)
+		if errors.Is(err, archive.ErrForeign) { // the archiver reports an archive that cannot be read
+			return fmt.Errorf("backup %s: %w; mount any missing disk; %s", b.Name, err, archive.Hint(err))
+		}
+	}
+	return ctx.Err()
 }

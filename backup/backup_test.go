@@ -220,10 +220,45 @@ func TestReplacedMirrorIsBlockedAtEveryOpen(t *testing.T) {
 	})
 }
 
-func TestEmptyMirrorWarnsAndLeavesTheArchiveAlone(t *testing.T) {
+func TestEmptyMirrorIsRefusedUntilItsDatabaseIsBack(t *testing.T) {
+	simulate(t, file, func(t *testing.T, s *site, cfg raidstorage.Config, _ string) {
+		lost := configOf(t, file, t.TempDir())
+		for range 2 { // the first attempt leaves a membership record
+			m, err := backup.Open(t.Context(), lost, map[string]*archive.Archiver{"offsite": s.archiver})
+			if err == nil {
+				m.Close()
+			}
+			if !errors.Is(err, archive.ErrForeign) {
+				t.Fatalf("Open returned %v", err)
+			}
+		}
+		m := s.open(cfg)
+		mustPut(t, m, "second")
+		check(t, m.Close())
+	})
+}
+
+func TestEmptyMirrorStartsBesideAnArchiveThatHangs(t *testing.T) {
 	simulate(t, memory, func(t *testing.T, s *site, _ raidstorage.Config, _ string) {
+		var err error
+		s.archiver, err = archive.NewArchiver(stuckStore{archive.Dir(s.dir)}, archive.Config{})
+		check(t, err)
+		began := time.Now()
 		m := s.open(configOf(t, memory, ""))
-		storagetest.Commit(t, m, map[raidstorage.OID]string{2: "another database"})
+		if took := time.Since(began); took > 5*time.Second {
+			t.Errorf("Open took %v", took)
+		}
+		mustPut(t, m, "new")
+	})
+}
+
+func TestAnotherDatabaseWarnsAndLeavesTheArchiveAlone(t *testing.T) {
+	simulate(t, memory, func(t *testing.T, s *site, _ raidstorage.Config, _ string) {
+		cfg := configOf(t, memory, "")
+		other := mirrorfixture.Open(t, cfg)
+		storagetest.Commit(t, other, map[raidstorage.OID]string{2: "another database"})
+		check(t, other.Close())
+		m := s.open(cfg)
 		time.Sleep(5 * time.Second)
 		wantWarning(t, m, "backup-refused")
 		restored := memstorage.New("restored")
