@@ -27,6 +27,8 @@ func mayImport(from, to string) bool {
 		return in(from, "internal/testkit", "tests", "filestorage/internal/logtest")
 	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
 		return true
+	case from == "backup", from == "internal/mirror/backups": // they connect archivers to a mirror
+		return to == "" || to == "storage" || to == "archive" || in(to, "internal/base", "internal/disk", "internal/mirror", "internal/text")
 	case from == "storage": // every backend links the contract
 		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon", "internal/format/checksum")
 	case to == "storage":
@@ -44,7 +46,7 @@ func mayImport(from, to string) bool {
 	case in(to, "internal"):
 		return true
 	case to == "zodb":
-		return in(from, "internal/inspect")
+		return in(from, "internal/inspect", "kv")
 	case to == "archive": // stores implement its interface, it holds the consistent points, and it has metrics
 		return in(from, "archive", "metrics", "internal/multidb/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
@@ -71,7 +73,8 @@ func mayImportModule(from, path string) bool {
 		return from != "" // the root is portable
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
-		return from == "admin" || from == "metrics" || from == "internal/mirror/promstatus" // a mirror alone links no Prometheus
+		users := []string{"admin", "metrics", "internal/mirror/promstatus", "examples/fileserver"}
+		return slices.Contains(users, from) // a mirror alone links no Prometheus
 	}
 	if strings.HasPrefix(path, "github.com/klauspost/compress/") || path == "filippo.io/age" {
 		return from == "archive"
