@@ -3,9 +3,14 @@ package raidstorage
 import (
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This file lets encoding/json read a status or an event back.
+// This file lets both versions of encoding/json write a status or an event, and read it back.
+
+// Duration is the type of the durations in a status or a report; see [storage.Duration].
+type Duration = storage.Duration
 
 // UnmarshalText decodes the name of a state. It returns an [*InvalidError] for an unknown name.
 func (s *State) UnmarshalText(text []byte) error { return decodeName(s, "state", stateNames[:], text) }

@@ -334,8 +334,8 @@ type PackProgress struct {
 	Advice string `json:"advice,omitempty"`
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
 	// They are set in [Status], but not in events.
-	Done float64       `json:"done,omitempty"`
-	Left time.Duration `json:"left_ns,omitempty"`
+	Done float64  `json:"done,omitempty"`
+	Left Duration `json:"left_ns,omitempty"`
 }
 
 // String describes the progress in one line.
@@ -366,7 +366,8 @@ func (m *Mirror) packProgress() *PackProgress {
 		return nil
 	}
 	p := *status.current.Load()
-	p.Done, p.Left = status.meter.Estimate()
+	done, left := status.meter.Estimate()
+	p.Done, p.Left = done, Duration(left)
 	return &p
 }
 

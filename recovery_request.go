@@ -309,8 +309,8 @@ type RecoveryProgress struct {
 	BytesToDo        int64 `json:"bytes_to_do"`
 	// Rate is the copy rate in bytes per second, and Left is the estimated remaining time.
 	// They are 0 while unknown.
-	Rate float64       `json:"rate"`
-	Left time.Duration `json:"left_ns"`
+	Rate float64  `json:"rate"`
+	Left Duration `json:"left_ns"`
 }
 
 // String describes the progress in one line.
@@ -322,7 +322,7 @@ func (p *RecoveryProgress) String() string {
 		s += fmt.Sprintf(", %d bytes remaining", p.BytesToDo)
 	}
 	if p.Left > 0 {
-		s += fmt.Sprintf(", %v left", p.Left.Round(time.Second))
+		s += fmt.Sprintf(", %v left", time.Duration(p.Left).Round(time.Second))
 	}
 	return s
 }
@@ -339,9 +339,9 @@ func (c *copier) progress(always bool, update func(*RecoveryProgress)) {
 		if seconds := now.Sub(p.Started).Seconds(); seconds > 0 {
 			p.Rate = float64(p.Bytes) / seconds
 			if p.Transactions > 0 && p.TransactionsToDo > 0 {
-				p.Left = progress.Left(now.Sub(p.Started), float64(p.Transactions)/float64(p.Transactions+p.TransactionsToDo))
+				p.Left = Duration(progress.Left(now.Sub(p.Started), float64(p.Transactions)/float64(p.Transactions+p.TransactionsToDo)))
 			} else if p.Bytes > 0 && p.BytesToDo > 0 {
-				p.Left = progress.Left(now.Sub(p.Started), float64(p.Bytes)/float64(p.Bytes+p.BytesToDo))
+				p.Left = Duration(progress.Left(now.Sub(p.Started), float64(p.Bytes)/float64(p.Bytes+p.BytesToDo)))
 			}
 		}
 		if !always && now.Sub(c.lastEvent) < progressInterval {

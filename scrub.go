@@ -62,9 +62,9 @@ const (
 
 // ScrubStatus describes the state of the background verification.
 type ScrubStatus struct {
-	Interval       time.Duration `json:"interval_ns"`
-	BytesPerSecond int64         `json:"bytes_per_second"`
-	Repair         bool          `json:"repair"` // Scrub.Repair
+	Interval       Duration `json:"interval_ns"`
+	BytesPerSecond int64    `json:"bytes_per_second"`
+	Repair         bool     `json:"repair"` // Scrub.Repair
 	// Running is the progress of the current run, or nil between runs.
 	Running *VerifyProgress `json:"running,omitempty"`
 	Started time.Time       `json:"started,omitzero"` // start time of the current run
@@ -464,7 +464,7 @@ func (m *Mirror) scrubStatus() *ScrubStatus {
 	if m.cfg.Scrub.Interval == 0 && s.Running == nil && s.Last == nil {
 		return nil
 	}
-	s.Interval, s.BytesPerSecond, s.Repair = m.cfg.Scrub.Interval, m.cfg.Scrub.BytesPerSecond, m.cfg.Scrub.Repair
+	s.Interval, s.BytesPerSecond, s.Repair = Duration(m.cfg.Scrub.Interval), m.cfg.Scrub.BytesPerSecond, m.cfg.Scrub.Repair
 	return &s
 }
 

@@ -71,8 +71,8 @@ type VerifyProgress struct {
 	Findings     int64       `json:"findings"`
 	Repaired     int64       `json:"repaired"` // findings that were repaired
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
-	Done float64       `json:"done,omitempty"`
-	Left time.Duration `json:"left_ns,omitempty"`
+	Done float64  `json:"done,omitempty"`
+	Left Duration `json:"left_ns,omitempty"`
 }
 
 // FindingKind describes how a backend differs.
@@ -276,7 +276,7 @@ func (r VerifyReport) internal() verify.Report {
 			Findings:     r.Findings,
 			Repaired:     r.Repaired,
 			Done:         r.Done,
-			Left:         r.Left,
+			Left:         time.Duration(r.Left),
 		},
 		Started:    r.Started,
 		Ended:      r.Ended,
@@ -350,7 +350,7 @@ func publicProgress(p verify.Progress) VerifyProgress {
 		Findings:     p.Findings,
 		Repaired:     p.Repaired,
 		Done:         p.Done,
-		Left:         p.Left,
+		Left:         Duration(p.Left),
 	}
 }
 

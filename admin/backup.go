@@ -25,7 +25,7 @@ type Backup struct {
 	// Warnings holds the kinds of the mirror's warnings that concern this backup.
 	Warnings []string `json:"warnings,omitempty"`
 	// Lag is how long the oldest commit that is not archived has been waiting, or 0 if there is none.
-	Lag time.Duration `json:"lag_ns"`
+	Lag storage.Duration `json:"lag_ns"`
 	// RestorableFrom and RestorableThrough delimit the newest unbroken range of transactions that can
 	// be restored. Both are 0 if there is none, or if it is not known yet.
 	RestorableFrom    TID `json:"restorable_from"`
@@ -72,7 +72,7 @@ func backupViewOf(b Backup) backupView {
 		Next:   capitalize(plain(b.Hint)),
 	}
 	if b.Lag > 0 {
-		v.Behind = present.Duration(b.Lag)
+		v.Behind = present.Duration(time.Duration(b.Lag))
 	}
 	if b.RestorableThrough != 0 {
 		v.From, v.Through = b.RestorableFrom.time(), b.RestorableThrough.time()

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/release"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A cluster host has one permanent Server without mirrors. For each term in which the host leads,
@@ -45,11 +46,11 @@ type Cluster struct {
 	Startup []StartupTask `json:"startup,omitempty"`
 	// LeaseLeft is the time left on the lease if the responding host is the leader. No other host can
 	// take over during that time.
-	LeaseLeft time.Duration `json:"lease_left_ns"`
+	LeaseLeft storage.Duration `json:"lease_left_ns"`
 	// TakeOvers counts how often the responding host has become the leader since it started. TookOver is
 	// the duration of its last takeover.
-	TakeOvers int           `json:"take_overs"`
-	TookOver  time.Duration `json:"took_over_ns"`
+	TakeOvers int              `json:"take_overs"`
+	TookOver  storage.Duration `json:"took_over_ns"`
 	// EtcdErrors counts failed etcd requests. Error is the current error, if any.
 	EtcdErrors int    `json:"etcd_errors"`
 	Error      string `json:"error,omitempty"`
@@ -120,8 +121,9 @@ func (s *Server) clusterStatus() *Cluster {
 	st := s.cfg.Cluster.Status()
 	v := &Cluster{
 		Host: s.cfg.Host, Role: string(st.Role), Reason: oneLine(st.Reason), OwnFailure: oneLine(st.OwnFailure), Since: st.Since,
-		Leader: st.Leader.Name, Term: st.Leader.Term, Led: st.Leader.Led, LeaseLeft: st.LeaseLeft,
-		TakeOvers: st.TakeOvers, TookOver: st.TookOver, EtcdErrors: st.ElectionErrors, Error: oneLine(st.Err), Hosts: []ClusterHost{},
+		Leader: st.Leader.Name, Term: st.Leader.Term, Led: st.Leader.Led, LeaseLeft: storage.Duration(st.LeaseLeft),
+		TakeOvers: st.TakeOvers, TookOver: storage.Duration(st.TookOver), EtcdErrors: st.ElectionErrors,
+		Error: oneLine(st.Err), Hosts: []ClusterHost{},
 	}
 	if st.Role == cluster.TakingOver {
 		v.PreviousFailure, v.Startup = v.Reason, s.startupTasks()

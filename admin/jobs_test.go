@@ -15,9 +15,9 @@ import (
 func TestStatusEstimatesTheTimeLeftOfJobs(t *testing.T) {
 	t.Parallel()
 	for op, leftOf := range map[admin.Op]func(admin.Mirror) time.Duration{
-		admin.OpPack:   func(m admin.Mirror) time.Duration { return m.Pack.Left },
-		admin.OpVerify: func(m admin.Mirror) time.Duration { return m.Verify.Left },
-		admin.OpUsage:  func(m admin.Mirror) time.Duration { return m.Usage.Left },
+		admin.OpPack:   func(m admin.Mirror) time.Duration { return time.Duration(m.Pack.Left) },
+		admin.OpVerify: func(m admin.Mirror) time.Duration { return time.Duration(m.Verify.Left) },
+		admin.OpUsage:  func(m admin.Mirror) time.Duration { return time.Duration(m.Usage.Left) },
 	} {
 		t.Run(string(op), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -73,9 +73,8 @@ func fillFields(v reflect.Value, all map[reflect.Type]reflect.Value) {
 
 func TestPublicStructsRoundTripInBothVersionsOfJSON(t *testing.T) {
 	t.Parallel()
-	nano := v1.FormatDurationAsNano(true) // version 2 has no default form for a duration
-	marshalers := map[string]func(any) ([]byte, error){"v1": v1.Marshal, "v2": func(v any) ([]byte, error) { return json.Marshal(v, nano) }}
-	unmarshalers := map[string]func([]byte, any) error{"v1": v1.Unmarshal, "v2": func(b []byte, v any) error { return json.Unmarshal(b, v, nano) }}
+	marshalers := map[string]func(any) ([]byte, error){"v1": v1.Marshal, "v2": func(v any) ([]byte, error) { return json.Marshal(v) }}
+	unmarshalers := map[string]func([]byte, any) error{"v1": v1.Unmarshal, "v2": func(b []byte, v any) error { return json.Unmarshal(b, v) }}
 	for typ, value := range taggedStructs() {
 		if strings.Contains(typ.PkgPath(), "/internal/") && typ != reflect.TypeFor[admin.UsageProgress]() {
 			continue
@@ -93,6 +92,21 @@ func TestPublicStructsRoundTripInBothVersionsOfJSON(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestStructThatEmbedsAReportKeepsItsFieldsAndNanoseconds(t *testing.T) {
+	t.Parallel()
+	health := struct {
+		archive.Status
+		Host string `json:"host"`
+	}{archive.Status{Lag: storage.Duration(time.Second)}, "one"}
+	text, err := json.Marshal(health)
+	if err != nil || !strings.Contains(string(text), `"lag_ns":1000000000,`) || !strings.Contains(string(text), `"host":"one"`) {
+		t.Errorf("got %s, %v", text, err)
+	}
+	if got := fmt.Sprint(health.Lag, health.Lag.Seconds()); got != "1s 1" {
+		t.Errorf("the lag prints as %s", got)
 	}
 }
 

@@ -184,7 +184,7 @@ type Message struct {
 	GoesOn   bool        `json:"goes_on,omitempty"` // end: the operation continues in the background
 	// Took is set in the last message. It is the time since the operation started, even if another
 	// client started it.
-	Took time.Duration `json:"took_ns,omitempty"`
+	Took storage.Duration `json:"took_ns,omitempty"`
 	// PackTime is set in the last message of a pack. It is the requested time; see also [Pack.Limited].
 	PackTime TID `json:"pack_time,omitzero"`
 	// Freed is set in the last message of a pack. It is the number of bytes by which each backend

@@ -7,19 +7,20 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // PackSchedule describes the scheduled packs of a mirror.
 type PackSchedule struct {
-	Schedule    string        `json:"schedule"`
-	Keep        time.Duration `json:"keep_ns"` // the retention
-	Window      time.Duration `json:"window_ns"`
-	State       string        `json:"state"`            // idle, waiting, running
-	Reason      string        `json:"reason,omitempty"` // why it is waiting
-	Next        time.Time     `json:"next,omitzero"`
-	Started     time.Time     `json:"started,omitzero"`
-	LastSuccess time.Time     `json:"last_success,omitzero"`
-	Last        *PackRun      `json:"last,omitempty"`
+	Schedule    string           `json:"schedule"`
+	Keep        storage.Duration `json:"keep_ns"` // the retention
+	Window      storage.Duration `json:"window_ns"`
+	State       string           `json:"state"`            // idle, waiting, running
+	Reason      string           `json:"reason,omitempty"` // why it is waiting
+	Next        time.Time        `json:"next,omitzero"`
+	Started     time.Time        `json:"started,omitzero"`
+	LastSuccess time.Time        `json:"last_success,omitzero"`
+	Last        *PackRun         `json:"last,omitempty"`
 }
 
 // PackRun is the latest attempt for one scheduled time.
@@ -35,13 +36,14 @@ type PackRun struct {
 
 // addPackSchedule adds the mirror's schedule and retention to m, and the time left to a running pack that reports no progress.
 func (s *Server) addPackSchedule(m *Mirror) {
-	m.PackRetention = s.entry(m.Name).scheduler.Retention()
+	m.PackRetention = storage.Duration(s.entry(m.Name).scheduler.Retention())
 	st := s.entry(m.Name).scheduler.Status()
 	if st == nil {
 		return
 	}
 	m.PackSchedule = &PackSchedule{
-		Schedule: st.Schedule.Calendar.String(), Keep: st.Schedule.Retention, Window: st.Schedule.Window,
+		Schedule: st.Schedule.Calendar.String(),
+		Keep:     storage.Duration(st.Schedule.Retention), Window: storage.Duration(st.Schedule.Window),
 		State: st.State, Reason: oneLine(st.Reason), Next: st.Next.UTC(), Started: st.Started, LastSuccess: st.LastSuccess,
 	}
 	if r := st.Last; r != nil {
@@ -56,7 +58,7 @@ func (s *Server) addPackSchedule(m *Mirror) {
 		}
 	}
 	if m.Pack != nil && m.Pack.Done == 0 && m.Pack.Phase != string(raidstorage.PackWaiting) {
-		m.Pack.Left = max(0, st.Expected-s.cfg.Clock().Sub(m.Pack.Started))
+		m.Pack.Left = storage.Duration(max(0, st.Expected-s.cfg.Clock().Sub(m.Pack.Started)))
 	}
 }
 

@@ -50,7 +50,7 @@ func newAssets() (*assets, error) {
 		"grouped":  groupDigits,
 		"plural":   plural,
 		"rate":     present.Rate,
-		"duration": present.Duration,
+		"duration": func(d storage.Duration) string { return present.Duration(time.Duration(d)) },
 		"left":     present.Left,
 		"oid":      present.OID,
 		"trim":     strings.TrimSpace,

@@ -111,10 +111,11 @@ func mirrorActions(m Mirror) (all []action) {
 				"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
 			},
 		}
-		if m.PackRetention > 0 {
+		if retention := time.Duration(m.PackRetention); retention > 0 {
 			const day = 24 * time.Hour
-			pack.Days = int((m.PackRetention + day - 1) / day) // rounded up, to stay within the retention
-			pack.Effects = append(pack.Effects, "A period shorter than "+present.Duration(m.PackRetention)+" goes beyond the configured pack-retention.")
+			pack.Days = int((retention + day - 1) / day) // rounded up, to stay within the retention
+			pack.Effects = append(pack.Effects,
+				"A period shorter than "+present.Duration(retention)+" goes beyond the configured pack-retention.")
 		}
 		all = append(all, pack)
 	}

@@ -148,7 +148,8 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 			commits = max(commits, b.Counters.Commits-old[b.Name].Commits)
 		}
 		loads += max(0, b.Counters.Loads-old[b.Name].Loads)
-		c := backendSample{name: b.Name, latency: b.Latency, lag: present.Behind(at, b.State.String(), b.Lag, changesOf(b.History))}
+		lag := present.Behind(at, b.State.String(), time.Duration(b.Lag), changesOf(b.History))
+		c := backendSample{name: b.Name, latency: time.Duration(b.Latency), lag: lag}
 		if b.State != raidstorage.StateInSync {
 			c.latency = 0 // it serves no reads
 		}

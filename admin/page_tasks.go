@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/text/present"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // recoveryTask describes the progress of a resync.
@@ -21,14 +22,14 @@ func recoveryTask(r Recovery) taskView {
 		w.Text = "packing to match the other backends"
 	default:
 		w.Percent, w.Text = present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo)
-		w.Left = r.Left
+		w.Left = time.Duration(r.Left)
 	}
 	return w
 }
 
 // newTask returns a task with the estimates done and left, which are 0 if unknown.
-func newTask(title string, since time.Time, done float64, left time.Duration) taskView {
-	return taskView{Title: title, Since: since, Percent: int(cmp.Or(100*done, -1)), Left: left}
+func newTask(title string, since time.Time, done float64, left storage.Duration) taskView {
+	return taskView{Title: title, Since: since, Percent: int(cmp.Or(100*done, -1)), Left: time.Duration(left)}
 }
 
 // packTask describes the phase of a pack.

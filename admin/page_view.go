@@ -270,7 +270,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 
 func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 	v := backendView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: present.BackendTone(b.State, b.Reason)}
-	_, v.Behind = present.Lag(b.State, b.LagTransactions, present.Behind(vc.now, b.State, b.Lag, b.History))
+	_, v.Behind = present.Lag(b.State, b.LagTransactions, present.Behind(vc.now, b.State, time.Duration(b.Lag), b.History))
 	open := b.State == present.InSync || b.State == present.Recovering || b.State == present.Following // otherwise the sizes are stale
 	if open && b.SizeBytes >= 0 {
 		v.Size = plaintext.Size(b.SizeBytes)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/text/present"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // StartupTask is a long step of a start or a takeover, such as the rebuilding of an index or a restore.
@@ -14,19 +15,19 @@ type StartupTask struct {
 	Since time.Time `json:"since"`
 	// Done is the estimated fraction of the step that is complete, and Left the time that the rest will
 	// take. Each is 0 if it is unknown.
-	Done float64       `json:"done"`
-	Left time.Duration `json:"left_ns"`
+	Done float64          `json:"done"`
+	Left storage.Duration `json:"left_ns"`
 }
 
 // String returns the title, followed by the estimates that are known.
-func (t StartupTask) String() string { return present.Task(t.Title, t.Done, t.Left) }
+func (t StartupTask) String() string { return present.Task(t.Title, t.Done, time.Duration(t.Left)) }
 
 func (s *Server) startupTasks() (tasks []StartupTask) {
 	if s.cfg.Startup == nil {
 		return nil
 	}
 	for _, e := range s.cfg.Startup.Estimates() {
-		tasks = append(tasks, StartupTask{oneLine(e.Title), e.Since.UTC(), e.Done, e.Left})
+		tasks = append(tasks, StartupTask{oneLine(e.Title), e.Since.UTC(), e.Done, storage.Duration(e.Left)})
 	}
 	return tasks
 }

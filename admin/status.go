@@ -83,7 +83,7 @@ type Mirror struct {
 	// PackSchedule is nil if the mirror has no scheduled packs.
 	PackSchedule *PackSchedule `json:"pack_schedule,omitempty"`
 	// PackRetention is the configured pack-retention, even without a schedule, or 0.
-	PackRetention time.Duration `json:"pack_retention_ns,omitempty"`
+	PackRetention storage.Duration `json:"pack_retention_ns,omitempty"`
 	// Verify and Usage are nil unless a verification or a usage scan is running.
 	Verify *RunningVerify `json:"verify,omitempty"`
 	Usage  *RunningUsage  `json:"usage,omitempty"`
@@ -125,9 +125,9 @@ type Backend struct {
 	LastTID         TID                  `json:"last_tid"`
 	LagTransactions int64                `json:"lag_transactions"` // -1 if unknown
 	LagBytes        int64                `json:"lag_bytes"`        // -1 if unknown
-	Lag             time.Duration        `json:"lag_ns"`
+	Lag             storage.Duration     `json:"lag_ns"`
 	Counters        raidstorage.Counters `json:"counters"`
-	Latency         time.Duration        `json:"latency_ns"`
+	Latency         storage.Duration     `json:"latency_ns"`
 	// SizeBytes is the size of the backend's records and blobs, excluding the blobs of a ZEO server.
 	// FreeBytes and DiskBytes are the free space and capacity of the backend's disk that has the least
 	// free space. Each is -1 if unknown. The values come from the last measurement, which may be 30 s
@@ -156,17 +156,17 @@ type Change struct {
 
 // Recovery is the progress of a resync, the JSON form of [raidstorage.RecoveryProgress].
 type Recovery struct {
-	Backend          string        `json:"backend"`
-	Phase            string        `json:"phase"`
-	Started          time.Time     `json:"started"`
-	TID              TID           `json:"tid"`
-	Target           TID           `json:"target"`
-	Transactions     int64         `json:"transactions"`
-	Bytes            int64         `json:"bytes"`
-	TransactionsToDo int64         `json:"transactions_to_do"` // -1 if unknown
-	BytesToDo        int64         `json:"bytes_to_do"`        // -1 if unknown
-	Rate             float64       `json:"rate"`
-	Left             time.Duration `json:"left_ns"`
+	Backend          string           `json:"backend"`
+	Phase            string           `json:"phase"`
+	Started          time.Time        `json:"started"`
+	TID              TID              `json:"tid"`
+	Target           TID              `json:"target"`
+	Transactions     int64            `json:"transactions"`
+	Bytes            int64            `json:"bytes"`
+	TransactionsToDo int64            `json:"transactions_to_do"` // -1 if unknown
+	BytesToDo        int64            `json:"bytes_to_do"`        // -1 if unknown
+	Rate             float64          `json:"rate"`
+	Left             storage.Duration `json:"left_ns"`
 }
 
 // Pack is the JSON form of [raidstorage.PackProgress].
@@ -191,8 +191,8 @@ type Pack struct {
 	Advice string `json:"advice,omitempty"`
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
 	// If the backends report no progress, Left is based on the last scheduled pack.
-	Done float64       `json:"done,omitempty"`
-	Left time.Duration `json:"left_ns,omitempty"`
+	Done float64          `json:"done,omitempty"`
+	Left storage.Duration `json:"left_ns,omitempty"`
 }
 
 // Served is the JSON form of [zeoserver.Status].

@@ -29,8 +29,8 @@ type Verify struct {
 	Findings     int64  `json:"findings"`
 	Repaired     int64  `json:"repaired"`
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
-	Done float64       `json:"done,omitempty"`
-	Left time.Duration `json:"left_ns,omitempty"`
+	Done float64          `json:"done,omitempty"`
+	Left storage.Duration `json:"left_ns,omitempty"`
 }
 
 // Report is the result of a verification, the JSON form of [raidstorage.VerifyReport].
@@ -127,18 +127,18 @@ func (s *Server) cancelVerification(q *request) {
 
 // Scrub is the JSON form of [raidstorage.ScrubStatus].
 type Scrub struct {
-	Interval       time.Duration `json:"interval_ns"`
-	BytesPerSecond int64         `json:"bytes_per_second"`
-	Repair         bool          `json:"repair"`
-	Running        *Verify       `json:"running,omitempty"` // nil between runs
-	Started        time.Time     `json:"started,omitzero"`
-	Waits          string        `json:"waits,omitempty"` // what the scrub is waiting for, if anything
-	Next           time.Time     `json:"next,omitzero"`
-	Last           *Report       `json:"last,omitempty"` // the result of the last completed run
-	Runs           int64         `json:"runs"`
-	Bytes          int64         `json:"bytes"`
-	Findings       int64         `json:"findings"`
-	Repaired       int64         `json:"repaired"`
+	Interval       storage.Duration `json:"interval_ns"`
+	BytesPerSecond int64            `json:"bytes_per_second"`
+	Repair         bool             `json:"repair"`
+	Running        *Verify          `json:"running,omitempty"` // nil between runs
+	Started        time.Time        `json:"started,omitzero"`
+	Waits          string           `json:"waits,omitempty"` // what the scrub is waiting for, if anything
+	Next           time.Time        `json:"next,omitzero"`
+	Last           *Report          `json:"last,omitempty"` // the result of the last completed run
+	Runs           int64            `json:"runs"`
+	Bytes          int64            `json:"bytes"`
+	Findings       int64            `json:"findings"`
+	Repaired       int64            `json:"repaired"`
 }
 
 func scrubOf(st *raidstorage.ScrubStatus) *Scrub {

@@ -20,7 +20,7 @@ func TestArchiverFollowsCommitsAndFlushesAtShutdown(t *testing.T) {
 		pass(2 * time.Second)
 		s.commit(s.db, "within the interval", "")
 		pass(10 * time.Second)
-		if st := ar.Status(); st.Archived != second || st.Restorable.Through != second || st.Lag < 9*time.Second || st.Verified.IsZero() {
+		if st := ar.Status(); st.Archived != second || st.Restorable.Through != second || time.Duration(st.Lag) < 9*time.Second || st.Verified.IsZero() {
 			s.Fatalf("status = %+v", st)
 		}
 		s.ok(stop())

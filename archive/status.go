@@ -20,7 +20,7 @@ type Status struct {
 	Archived storage.TID `json:"archived_tid"`  // the last archived transaction, or 0 if unknown
 	// Lag is how long the oldest transaction that is not archived has been waiting. While the
 	// archive cannot be read, it is the time since the last upload was due or the archiver started.
-	Lag time.Duration `json:"lag_ns"`
+	Lag storage.Duration `json:"lag_ns"`
 	// Restorable is the range of the current timeline that ends with Archived. It is zero until the
 	// first base is complete.
 	Restorable    Range     `json:"restorable"`
@@ -247,7 +247,7 @@ func (ar *Archiver) Status() Status {
 		s.Restorable.Through = s.Archived
 	}
 	if !st.behindSince.IsZero() {
-		s.Lag = max(0, time.Since(st.behindSince))
+		s.Lag = storage.Duration(max(0, time.Since(st.behindSince)))
 	}
 	if err := cmp.Or(st.failures[:]...); err != nil && !errors.Is(err, errNoRoom) { // that does not stop the backup
 		s.LastError, s.Hint = err.Error(), Hint(err)
@@ -271,7 +271,7 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 		return nil
 	}
 	add(AlertRefused, failure(ErrNotArchive, ErrForeign, ErrKey, ErrVersion))
-	if limit := time.Minute + 3*st.interval; s.Lag > limit {
+	if limit := time.Minute + 3*st.interval; time.Duration(s.Lag) > limit {
 		cause := "uploads are slow"
 		if s.Run == "" {
 			cause = "it is still checking the archive and its owner, which takes about 30 s after an adoption"

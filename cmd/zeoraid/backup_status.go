@@ -78,7 +78,7 @@ func (d details) backup(mirror string, b admin.Backup) {
 	d.field("warnings", "%s", strings.Join(b.Warnings, ", "))
 	d.field("reason", "%s", b.Reason)
 	d.field("hint", "%s", b.Hint)
-	d.field("lag", "%v", b.Lag.Round(time.Millisecond))
+	d.field("lag", "%v", time.Duration(b.Lag).Round(time.Millisecond))
 	d.restorable(b.RestorableFrom, b.RestorableThrough)
 	if at := b.ConsistentPoint; !at.IsZero() {
 		d.field("consistent point", "%s, %v old", formatTime(at), max(0, time.Since(at)).Round(time.Second))

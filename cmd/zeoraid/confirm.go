@@ -116,7 +116,7 @@ func describeLoss(op admin.Op, q admin.Request, m *admin.Mirror, now time.Time, 
 		history += ", even if the backup lacks it,"
 	}
 	loss := fmt.Sprintf("This permanently removes %s from mirror %s; those transactions can no longer be undone. Use -dry-run for a preview.", history, m.Name)
-	if warning := packtime.BeyondRetention(min(through, storage.TID(m.LastTID)), now, m.PackRetention); warning != "" {
+	if warning := packtime.BeyondRetention(min(through, storage.TID(m.LastTID)), now, time.Duration(m.PackRetention)); warning != "" {
 		loss += " Warning: " + warning + "."
 	}
 	return loss

@@ -182,7 +182,7 @@ func (d details) backend(b admin.Backend, old []admin.OldData) {
 	}
 	if r := b.Recovery; r != nil {
 		_, copied := present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo)
-		d.field("recovery", "%s, since %s, %s%s", r.Phase, formatTime(r.Started), copied, present.Left(r.Left))
+		d.field("recovery", "%s, since %s, %s%s", r.Phase, formatTime(r.Started), copied, present.Left(time.Duration(r.Left)))
 	}
 	name := "history"
 	for _, c := range b.History[max(0, len(b.History)-historyShown):] {
@@ -218,8 +218,9 @@ func (d details) cluster(c *admin.Cluster, mirrors []admin.Mirror) {
 		return
 	}
 	d.heading("cluster: %s", describeLeader(c, d.now, admin.ClusterHost.DisplayState))
-	d.field("lease", "%v left", c.LeaseLeft.Round(100*time.Millisecond))
-	d.field("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
+	d.field("lease", "%v left", time.Duration(c.LeaseLeft).Round(100*time.Millisecond))
+	took := time.Duration(c.TookOver).Round(time.Millisecond)
+	d.field("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, took)
 	d.field("etcd", "%s", c.Error)
 	for _, h := range c.Hosts {
 		text := h.DisplayState()

@@ -143,11 +143,11 @@ func (p *progress) describe(m admin.Message) string {
 			if r.Rate > 0 {
 				text += ", " + plaintext.Size(int64(r.Rate)) + "/s"
 			}
-			text, done, known = text+present.Left(r.Left), float64(percent)/100, true
+			text, done, known = text+present.Left(time.Duration(r.Left)), float64(percent)/100, true
 		}
 	}
 	if m.Verify != nil {
-		text += present.Left(m.Verify.Left)
+		text += present.Left(time.Duration(m.Verify.Left))
 	}
 	if known && p.terminal {
 		width := min(max(p.width()-displayWidth(p.name+": [] "+text), minBarWidth), maxBarWidth)

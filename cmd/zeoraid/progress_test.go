@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestProgress(t *testing.T) {
@@ -40,7 +41,7 @@ func TestProgress(t *testing.T) {
 func TestProgressOfRecovery(t *testing.T) {
 	t.Parallel()
 	message := func(bytes, toDo int64) admin.Message {
-		return admin.Message{Type: admin.TypeProgress, Text: "copying", Recovery: &admin.Recovery{Bytes: bytes, BytesToDo: toDo, Rate: 2 << 20, Left: 61 * time.Second}}
+		return admin.Message{Type: admin.TypeProgress, Text: "copying", Recovery: &admin.Recovery{Bytes: bytes, BytesToDo: toDo, Rate: 2 << 20, Left: storage.Duration(61 * time.Second)}}
 	}
 	unsized := func(transactions, toDo int64) admin.Message { // a ZEO server's size in bytes is unknown
 		return admin.Message{Type: admin.TypeProgress, Text: "copying", Recovery: &admin.Recovery{Bytes: 9 << 20, Transactions: transactions, TransactionsToDo: toDo}}

@@ -241,7 +241,7 @@ func describeLag(b admin.Backend) string {
 		text += fmt.Sprintf(", %.1f MiB", float64(b.LagBytes)/(1<<20))
 	}
 	if timed {
-		text += fmt.Sprintf(", %v", b.Lag.Round(time.Millisecond))
+		text += fmt.Sprintf(", %v", time.Duration(b.Lag).Round(time.Millisecond))
 	}
 	return text + " behind"
 }

@@ -10,16 +10,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/present"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // jobLines describes the running jobs of a mirror, and the last and the next scheduled pack.
 func jobLines(m admin.Mirror, now time.Time) (lines []string) {
-	add := func(job, phase string, started time.Time, done float64, left time.Duration) {
+	add := func(job, phase string, started time.Time, done float64, left storage.Duration) {
 		line := fmt.Sprintf("running %s: phase %s", job, cmp.Or(phase, "start"))
 		if done > 0 {
 			line += fmt.Sprintf(", %d%% done", int(100*done))
 		}
-		lines = append(lines, line+", started "+present.Duration(now.Sub(started))+" ago"+present.Left(left))
+		lines = append(lines, line+", started "+present.Duration(now.Sub(started))+" ago"+present.Left(time.Duration(left)))
 	}
 	if p := m.Pack; p != nil {
 		add("pack", p.Phase, p.Started, p.Done, p.Left)
@@ -58,5 +59,5 @@ func scheduleLines(s *admin.PackSchedule, now time.Time) (lines []string) {
 	case s.Next.IsZero():
 		next = s.State
 	}
-	return append(lines, fmt.Sprintf("next scheduled pack: %s (%s, keeps %s)", next, s.Schedule, present.Duration(s.Keep)))
+	return append(lines, fmt.Sprintf("next scheduled pack: %s (%s, keeps %s)", next, s.Schedule, present.Duration(time.Duration(s.Keep))))
 }

@@ -72,7 +72,7 @@ func backupLines(m admin.Mirror) (lines []string) {
 		if b.RestorableThrough == m.LastTID {
 			line += ", up to date"
 		} else if b.Lag > 0 {
-			line += ", " + present.Duration(max(b.Lag, time.Second)) + " behind"
+			line += ", " + present.Duration(max(time.Duration(b.Lag), time.Second)) + " behind"
 		}
 		lines = append(lines, line+", restorable through "+formatTime(storage.TID(b.RestorableThrough).Time()))
 	}
@@ -103,7 +103,7 @@ func (o statusTable) table(m admin.Mirror) {
 				state += fmt.Sprintf(" %d%%", percent)
 			}
 		}
-		lag, _ := present.Lag(b.State, b.LagTransactions, present.Behind(o.now, b.State, b.Lag, b.History))
+		lag, _ := present.Lag(b.State, b.LagTransactions, present.Behind(o.now, b.State, time.Duration(b.Lag), b.History))
 		t.add(b.Name, b.Place, b.Role, state, lag, sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0))
 	}
 	t.print(o.w, o.width)

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // degraded returns a mirror with one in-sync, one failed and one asynchronous backend.
@@ -22,7 +23,7 @@ func degraded(now time.Time) admin.Mirror {
 			{Time: now.Add(-2 * time.Second), To: "recovering"}, {Time: now.Add(-time.Second), To: "failed"}}, Place: "/srv/b/var/filestorage/Data.fs", Role: "full", State: "failed", Since: now.Add(-time.Second), LagTransactions: 12,
 			SizeBytes: 13_300_000_000, FreeBytes: 0, DiskBytes: 1e11, RoomWarning: "only 0 bytes of 100 GB are free at /srv/b/var/filestorage/Data.fs",
 			Reason: "write /srv/b/var/filestorage/Data.fs: no space left on device", Hint: "make room on its disk; then: zeoraid recover right -wait -admin 8181"},
-		{Name: "far", Place: "db2.example:8100", Role: "async", State: "following", LastTID: 1, Lag: 3 * time.Second, LagTransactions: 2, SizeBytes: 13_400_000_000, FreeBytes: -1, DiskBytes: -1},
+		{Name: "far", Place: "db2.example:8100", Role: "async", State: "following", LastTID: 1, Lag: storage.Duration(3 * time.Second), LagTransactions: 2, SizeBytes: 13_400_000_000, FreeBytes: -1, DiskBytes: -1},
 	}}
 }
 
@@ -137,7 +138,7 @@ func TestTableCountsLagFromTheFailure(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	m := degraded(now)
-	m.Backends[1].LastTID, m.Backends[1].Lag = 1, 72*time.Hour // it failed 13 minutes ago, after an idle weekend
+	m.Backends[1].LastTID, m.Backends[1].Lag = 1, storage.Duration(72*time.Hour) // it failed 13 minutes ago, after an idle weekend
 	if text := renderTable(100, m, now); !strings.Contains(text, "failed     13 min") {
 		t.Errorf("the lag includes the idle time:\n%s", text)
 	}
@@ -148,7 +149,7 @@ func TestStatusTableShowsHowCurrentEachBackupIs(t *testing.T) {
 	archived, later := admin.TID(minuteTID(42)), admin.TID(minuteTID(50))
 	m := admin.Mirror{Name: "main", Condition: "optimal", LastTID: later, Backups: []admin.Backup{
 		{Name: "near", State: admin.BackupArchiving, RestorableThrough: later},
-		{Name: "far", State: admin.BackupArchiving, RestorableThrough: archived, Lag: 3 * time.Second},
+		{Name: "far", State: admin.BackupArchiving, RestorableThrough: archived, Lag: storage.Duration(3 * time.Second)},
 		{Name: "gap", State: admin.BackupFailing, RestorableThrough: archived},
 		{Name: "new", State: admin.BackupStarting},
 	}}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // newTerminal returns both ends of a pseudo-terminal with the given width.
@@ -88,7 +89,7 @@ func TestProgressFitsTheTerminal(t *testing.T) {
 	for want, draw := range map[string]func(){
 		"] 25% of 210 MB copied, 2.1 MB/s, about 61 s left": func() {
 			e.newProgress("recover second", false).message(admin.Message{Type: admin.TypeProgress,
-				Recovery: &admin.Recovery{Bytes: 50 << 20, BytesToDo: 150 << 20, Rate: 2 << 20, Left: 61 * time.Second}})
+				Recovery: &admin.Recovery{Bytes: 50 << 20, BytesToDo: 150 << 20, Rate: 2 << 20, Left: storage.Duration(61 * time.Second)}})
 		},
 		"] comparing comparing": func() {
 			e.newProgress("pack", false).message(admin.Message{Type: admin.TypeProgress, Text: strings.Repeat("comparing ", 20), Pack: &admin.Pack{}})

@@ -243,7 +243,9 @@ func awaitBackup(s *hungSite) {
 }
 
 func expectBackupLag(s *hungSite) {
-	s.await(hungBound, "a lag of three intervals", func(m admin.Mirror) bool { return len(m.Backups) == 1 && m.Backups[0].Lag > 3*time.Second })
+	s.await(hungBound, "a lag of three intervals", func(m admin.Mirror) bool {
+		return len(m.Backups) == 1 && time.Duration(m.Backups[0].Lag) > 3*time.Second
+	})
 	if out, errs, code := output(s.t, s.dir, s.server.program, "backup", "status", "-admin", s.server.admin); code == 3 {
 		s.t.Fatalf("backup status has no answer: %s%s", out, errs)
 	}

@@ -59,7 +59,7 @@ func TestScrubRunsPeriodically(t *testing.T) {
 		m := w.Start()
 		w.large(m, 20)
 		synctest.Wait() // the scrub is waiting for its first run
-		if s := scrub(t, m); s.Running != nil || s.Next.IsZero() || s.Last != nil || s.Interval != interval || s.BytesPerSecond != 10<<20 {
+		if s := scrub(t, m); s.Running != nil || s.Next.IsZero() || s.Last != nil || time.Duration(s.Interval) != interval || s.BytesPerSecond != 10<<20 {
 			t.Errorf("at first: %+v", s)
 		}
 		begun := time.Now()

@@ -143,8 +143,9 @@ func TestV5StalledRecoveryDelaysCommitsByMaxDelay(t *testing.T) {
 			}
 		}
 		s := m.Status().CatchUp
-		want := raidstorage.CatchUpStatus{Ratio: 2, MaxDelay: maxDelay, Backend: "b2", Delayed: int64(commits), Expired: int64(commits),
-			Delay: time.Duration(commits) * maxDelay, Latest: maxDelay}
+		limit := raidstorage.Duration(maxDelay)
+		want := raidstorage.CatchUpStatus{Ratio: 2, MaxDelay: limit, Backend: "b2", Delayed: int64(commits), Expired: int64(commits),
+			Delay: raidstorage.Duration(commits) * limit, Latest: limit}
 		if s != want {
 			t.Errorf("status %+v, want %+v", s, want)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The phases of a Progress.
@@ -25,8 +26,8 @@ type Progress struct {
 	Bytes        int64  `json:"bytes"`
 	TotalBytes   int64  `json:"total_bytes"` // what Bytes will reach, or 0 if that is unknown
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
-	Done float64       `json:"done,omitempty"`
-	Left time.Duration `json:"left_ns,omitempty"`
+	Done float64          `json:"done,omitempty"`
+	Left storage.Duration `json:"left_ns,omitempty"`
 }
 
 // String describes the progress in one line.
@@ -105,7 +106,7 @@ func (p *pacer) report() {
 		now := p.progress
 		if now.Phase == PhaseLog && now.Bytes < now.TotalBytes {
 			now.Done = float64(now.Bytes) / float64(now.TotalBytes)
-			now.Left = progress.Left(p.last.Sub(p.began), now.Done)
+			now.Left = storage.Duration(progress.Left(p.last.Sub(p.began), now.Done))
 		}
 		p.opts.Progress(now)
 	}

@@ -354,7 +354,7 @@ func (s *Set) status() (all []Status) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.runners {
-		st := archive.Status{Lag: time.Since(r.created)}
+		st := archive.Status{Lag: storage.Duration(time.Since(r.created))}
 		if r.archiver != nil {
 			st = r.archiver.Status()
 		} else if r.err != nil {

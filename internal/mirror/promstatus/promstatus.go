@@ -32,7 +32,7 @@ func (m Metric[T]) Collect(ch chan<- prometheus.Metric, from T, labels ...string
 type Backup struct {
 	Name                              string
 	Failing                           bool
-	Lag                               time.Duration
+	Lag                               storage.Duration
 	RestorableFrom, RestorableThrough storage.TID
 	Verified                          time.Time
 	UploadedBytes                     int64

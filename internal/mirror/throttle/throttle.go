@@ -27,13 +27,13 @@ type Config struct {
 // Status describes a [Throttle]. It converts to raidstorage.CatchUpStatus, which documents the fields.
 type Status struct {
 	Ratio    float64
-	MaxDelay time.Duration
+	MaxDelay storage.Duration
 	Backend  string
 	Waiting  int
 	Delayed  int64
 	Expired  int64
-	Delay    time.Duration
-	Latest   time.Duration
+	Delay    storage.Duration
+	Latest   storage.Duration
 }
 
 // Throttle applies the decisions of a creditController to commits. It is safe for concurrent use.
@@ -77,7 +77,7 @@ func (th *Throttle) Await(ctx context.Context, t *Ticket, bytes int64) error {
 	err := th.awaitOpen(ctx, a)
 	th.mu.Lock()
 	defer th.mu.Unlock()
-	th.counts.Latest = time.Since(began)
+	th.counts.Latest = storage.Duration(time.Since(began))
 	th.counts.Delay += th.counts.Latest
 	th.counts.Delayed++
 	return err
@@ -190,7 +190,7 @@ func (th *Throttle) statusLocked() Status {
 	if th.cfg.Off {
 		return s
 	}
-	s.Ratio, s.MaxDelay = th.cfg.Ratio, th.cfg.MaxDelay
+	s.Ratio, s.MaxDelay = th.cfg.Ratio, storage.Duration(th.cfg.MaxDelay)
 	s.Backend, s.Waiting = th.controller.Slowest(), th.controller.Waiting()
 	return s
 }
