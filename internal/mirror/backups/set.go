@@ -357,7 +357,7 @@ func (s *Set) status() (all []Status) {
 		return nil
 	}
 	for _, r := range s.runners {
-		st := archive.Status{Lag: time.Since(r.created)}
+		st := archive.Status{Lag: storage.Duration(time.Since(r.created))}
 		if r.archiver != nil {
 			st = r.archiver.Status()
 		} else if r.err != nil {
