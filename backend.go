@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/latency"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
@@ -38,8 +39,9 @@ type backend struct {
 	codecChecked  atomic.Bool                   // see checkCodec
 	failsGC       atomic.Bool                   // a codec hid its references when last opened
 
-	reads  guard.History
-	checks backendChecks
+	reads       guard.History
+	finishTimes latency.Histogram
+	checks      backendChecks
 
 	backendState // guarded by Mirror.mu; accessed only in backend_state.go
 }

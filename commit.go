@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-multierror"
 
@@ -489,6 +490,7 @@ func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func
 	}
 	defer m.pipeline.unlock()
 	sessions := t.sessions()
+	t.finishing = time.Now()
 	results := commitRound(ctx, t, "finish", sessions, m.tunables().Timeouts.Finish,
 		func(ctx context.Context, i int, d guard.Direct) (none struct{}, err error) {
 			return none, t.finishAt(ctx, sessions[i], t.voters[i].txn.In(d))
@@ -505,11 +507,15 @@ func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func
 // finishAt finishes txn, which is t on s, and waits for the result.
 func (t *mirrorTxn) finishAt(ctx context.Context, s *session, txn Txn) error {
 	got, err := txn.Finish(ctx)
+	t.countFinish(s)
 	if err == nil && got != t.meta.TID {
 		return &ContradictionError{Op: "finish " + t.meta.TID.String(), Answers: map[string]string{s.b.cfg.Name: got.String()}}
 	}
 	return err
 }
+
+// countFinish records how long s has taken to finish t, even if it has failed or has been dropped meanwhile.
+func (t *mirrorTxn) countFinish(s *session) { s.b.finishTimes.Observe(time.Since(t.finishing)) }
 
 // conclude decides the outcome of t from the voters' finish errors (rule C8). Either the commit
 // slot is held and nothing is in flight, or t is the oldest transaction in flight.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -341,11 +342,13 @@ func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 	f := &flight{t: t, tid: t.meta.TID, sessions: t.sessions(), done: make(chan struct{})}
 	f.waiting = make([]guard.Held[func(context.Context) error], len(t.voters))
 	f.waits = guard.NewRound(ctx, f.sessions, func(ctx context.Context, i int, d guard.Direct) (none struct{}, err error) {
+		defer t.countFinish(f.sessions[i])
 		return none, f.waiting[i].In(d)(ctx)
 	}, nil)
 	if !p.enqueue(f) {
 		return nil
 	}
+	t.finishing = time.Now()
 	for i, v := range t.voters {
 		if v.failed != nil {
 			f.Fail(i, v.failed)

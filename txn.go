@@ -45,6 +45,7 @@ type mirrorTxn struct {
 	prepared *prepared.Txn // not nil if Prepare has succeeded
 	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
 	preparedAt TID
+	finishing  time.Time // when the finish was started on the backends
 	ticket     throttle.Ticket
 	tracked    *points.Vote // see trackVote; may be nil
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.

@@ -201,10 +201,13 @@ type counterSample struct {
 	loads, commits int64
 }
 
-// txnTrace is what a transaction records for [Server.Clients] and [Server.Conflicts].
+// txnTrace is what a transaction records for [Server.Clients], [Server.Conflicts] and the log.
 type txnTrace struct {
 	voted     time.Time // the first vote; immutable afterwards
 	conflicts conflictTrace
+	times     commitTimes
+	blobs     int
+	bytes     int64 // that the client has sent before its first vote
 }
 
 func (a *activity) init(now time.Time) {

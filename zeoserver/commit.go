@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/latency"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -63,10 +64,12 @@ func (c *conn) vote(k call, args *arguments) error {
 		}
 		t.references.newestRead = t.log.newestSerial
 		t.entry = t.newQueueEntry()
-		if t.admitNow() {
+		isAdmitted := t.admitNow()
+		t.noteVote()
+		t.startTiming()
+		if isAdmitted {
 			c.store.commits.join(t.entry)
 		}
-		t.noteVote()
 	}
 	t.state = voting
 	c.finisher.add(k.method, func() {
@@ -88,7 +91,11 @@ func (t *txn) awaitClientLocked(now txnState) {
 
 // runVote votes and replies. It sets the state first, because the client acts on the reply.
 func (t *txn) runVote(ctx context.Context, k call, first bool) {
+	if !first {
+		t.endPhase(latency.Client)
+	}
 	conflicts, err := t.tryVote(ctx, first)
+	t.endPhase(latency.Vote)
 	if err != nil {
 		t.surveyObstacles(ctx)
 		t.release()
@@ -154,6 +161,9 @@ func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Valu
 	}
 	if first {
 		t.prestageBlobs(ctx)
+		if len(t.log.blobs) > 0 {
+			t.endPhase(latency.Vote)
+		}
 		if ok, err := t.awaitLock(ctx); ok || err != nil {
 			return nil, err
 		}
@@ -180,12 +190,14 @@ func (t *txn) awaitLock(ctx context.Context) (isPrepared bool, err error) {
 		if err := q.wait(ctx, t.entry); err != nil {
 			return false, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("the transaction was aborted"))
 		}
+		t.endPhase(latency.LockWait)
 		if !t.entry.shared {
 			return false, nil
 		}
 		if ok, err := t.prepare(ctx); ok || err != nil {
 			return ok, err
 		}
+		t.endPhase(latency.Vote)
 		q.upgrade(t.entry)
 	}
 }
@@ -305,6 +317,7 @@ func (t *txn) runFinish(k call) {
 	defer t.settle()
 	defer t.release()
 	<-t.done
+	t.endPhase(latency.Client)
 	if state := t.currentState(); (state == voted || state == prepared) && !t.admitFinish() {
 		t.c.close(errLinkEnded)
 		return
@@ -353,8 +366,7 @@ func (t *txn) finish(k call) {
 		t.settle()
 		return
 	}
-	st.stats.commitTime.Add(int64(max(0, c.srv.cfg.Clock().Sub(t.trace.voted))))
-	st.stats.commits.Add(1)
+	t.countCommit()
 	c.activity.commits.Add(1)
 	t.noteCommitted()
 	objects, bytes, stale := st.recentSize(ctx)
@@ -371,6 +383,7 @@ func (t *txn) finish(k call) {
 	})
 	<-ticket.published // does not take long: all earlier transactions are finishing too
 	c.flushDirect()
+	t.logIfSlow(tid)
 	t.settle()
 	if stale {
 		st.size(c.ctx)

@@ -53,6 +53,11 @@ type queueEntry struct {
 	preparing atomic.Bool // it is waiting for the storage to prepare it
 	number    uint64      // position in the order of arrival
 	since     time.Time   // when the lock was granted; zero before
+
+	client     clientName
+	arrived    time.Time     // of its vote
+	blocker    clientName    // the holder for which it has waited longest, or zero
+	blockedFor time.Duration // by that holder
 }
 
 // join appends p to the queue without blocking. The reader calls it, so the transactions of a
@@ -73,6 +78,7 @@ func (q *commitQueue) upgrade(p *queueEntry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.shared, p.conn)
+	q.noteReleaseLocked(p)
 	p.shared, p.granted, p.since = false, make(chan struct{}), time.Time{}
 	q.insertLocked(p)
 }
@@ -117,12 +123,35 @@ func (q *commitQueue) remove(p *queueEntry) {
 	switch {
 	case q.holder == p:
 		q.holder = nil
+		q.noteReleaseLocked(p)
 	case q.shared[p.conn] == p:
 		delete(q.shared, p.conn)
+		q.noteReleaseLocked(p)
 	case p.since.IsZero(): // may unblock later entries of its connection
 		q.waiting = slices.DeleteFunc(q.waiting, func(w *queueEntry) bool { return w == p })
 	}
 	q.admitLocked()
+}
+
+// noteReleaseLocked makes p the blocker of the waiting entries that no other holder has delayed as long.
+func (q *commitQueue) noteReleaseLocked(p *queueEntry) {
+	if len(q.waiting) == 0 {
+		return
+	}
+	now := q.clock()
+	held := now.Sub(p.since)
+	for _, w := range q.waiting {
+		if blocked := min(held, now.Sub(w.arrived)); w.ready && blocked > w.blockedFor {
+			w.blocker, w.blockedFor = p.client, blocked
+		}
+	}
+}
+
+// blockerOf returns the client for which p has waited longest, or zero.
+func (q *commitQueue) blockerOf(p *queueEntry) clientName {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return p.blocker
 }
 
 // reserve adds a reservation on behalf of c, which may be nil. It fails if it comes too late.

@@ -3,7 +3,9 @@ package zeoserver
 import (
 	"context"
 	"errors"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/latency"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -215,6 +217,7 @@ type startedLoad struct {
 	oid    storage.OID
 	before storage.TID
 	mark   uint64
+	start  time.Time // see latency.StartSample
 }
 
 // startLoad starts an asynchronous load. The caller holds a slot. begun is false if the storage
@@ -225,7 +228,7 @@ func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held stor
 		return nil, false
 	}
 	mark := c.out.beginLoad()
-	held, begun = starter.StartLoad(oid, before, &startedLoad{k, oid, before, mark})
+	held, begun = starter.StartLoad(oid, before, &startedLoad{k, oid, before, mark, latency.StartSample()})
 	if begun {
 		return held, true
 	}
@@ -238,6 +241,7 @@ func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held stor
 func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	c := l.k.c
 	defer c.recoverPanic(zeowire.LoadBefore)
+	c.store.stats.loadTimes.EndSample(l.start)
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/zeoraid/raidstorage/internal/base/latency"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -32,7 +33,9 @@ func (c *conn) loadRecord(oid storage.OID, before storage.TID) loadResult {
 	if len(c.slots) <= 1 { // the only load of a connection is spared a second attempt
 		ctx = c.ctx
 	}
+	start := latency.StartSample()
 	rev, err := c.store.storage.LoadBefore(ctx, oid, before)
+	c.store.stats.loadTimes.EndSample(start)
 	return c.admitRecord(oid, before, rev, err)
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/latency"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -34,7 +35,12 @@ type Status struct {
 	// CommitTime is the total time from vote to finish of the commits that were not forwarded. It
 	// includes the wait for the commit lock.
 	CommitTime time.Duration
+
+	latencyLink `json:"-"` //lint:ignore U1000 package admin uses it through latency.Of
 }
+
+// latencyLink is embedded under this name to keep the field unexported.
+type latencyLink = latency.Link
 
 // StandbyStatus counts what a server has done for its clients while another host was the leader.
 type StandbyStatus struct {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/latency"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
@@ -33,6 +34,7 @@ type servedStorage struct {
 	commits       commitQueue
 	prestageSlots chan struct{} // semaphore; see maxPrestaging
 	stats         stats
+	slowCommits   slowCommitLimit
 	readAhead     *readAhead
 	conflicts     conflictStats
 	sizes         sizeCache
@@ -45,7 +47,8 @@ type servedStorage struct {
 type stats struct {
 	loads, stores, commits, forwarded, aborts, active, conflicts, resolved, prepared atomic.Int64
 
-	commitTime atomic.Int64 // in nanoseconds
+	commitTimes [latency.Phases]latency.Histogram
+	loadTimes   latency.Histogram // of a sample
 }
 
 // serveStorage prepares s for serving. It subscribes to notifications before it reads the last tid,
@@ -185,14 +188,16 @@ func abort(tx storage.Txn) error {
 func (st *servedStorage) status(s *Server) Status {
 	waiting, holder, since := st.commits.state()
 	standby := st.standbyStatus()
-	return Status{
+	status := Status{
 		Connections: st.publisher.connections(), Loads: st.stats.loads.Load(), Stores: st.stats.stores.Load(),
 		Commits: st.stats.commits.Load() + standby.ForwardedCommits, Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.publisher.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
 		LockHolder: holder.identity(), Failed: st.health.Failed(), Prepared: st.stats.prepared.Load(), ReadAhead: st.readAhead.status(),
-		Standby: standby, CommitTime: time.Duration(st.stats.commitTime.Load()),
+		Standby: standby,
 	}
+	st.stats.addLatencies(&status)
+	return status
 }
 
 // Each commit sends the storage's size to its client. A local storage returns it immediately. A
