@@ -58,6 +58,8 @@ type Event struct {
 	LowRoom   bool              `json:"low_room,omitempty"` // for EventRoom: disk space is low
 	Warning   *Warning          `json:"warning,omitempty"`
 	Cleared   bool              `json:"cleared,omitempty"` // Warning is no longer active
+	// Initial reports that From is StateFailed only because every backend begins in that state. Nothing has failed.
+	Initial bool `json:"initial,omitempty"`
 	// Missed is the number of preceding events that were dropped because the watcher was too
 	// slow.
 	Missed int `json:"missed,omitempty"`
@@ -88,6 +90,9 @@ func (e Event) String() string {
 	case EventScrub:
 		return fmt.Sprintf("backends %v were compared: %d findings", e.Scrub.Backends, e.Scrub.Findings)
 	}
+	if e.Initial {
+		return fmt.Sprintf("backend %s: starting -> %v (%s)", e.Backend, e.To, e.Reason)
+	}
 	return fmt.Sprintf("backend %s: %v -> %v (%s)", e.Backend, e.From, e.To, e.Reason)
 }
 
@@ -114,6 +119,10 @@ func (e Event) log(l *slog.Logger) {
 	case EventScrub:
 		logScrub(l, e.Scrub)
 	case EventState:
+		if e.Initial { // the mirror's condition would count the backends that are still starting as failed
+			l.Info("backend changed state", "backend", e.Backend, "from", "starting", "state", e.To.String(), "reason", e.Reason)
+			return
+		}
 		level := slog.LevelInfo
 		if e.From == StateInSync {
 			level = slog.LevelWarn

@@ -490,7 +490,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		return st.refuse(ctx, err)
 	}
 	if len(force) > 0 {
-		m.cfg.Logger.Warn("forced start", "trusted", force, "epoch", next.Epoch)
+		st.logForce("trusted", force, "epoch", next.Epoch)
 	}
 	m.ledger.preseeded = next.Backends.CountInSync() > 1 && log.last != nil
 	return nil

@@ -146,11 +146,19 @@ func (st *startup) byForce(ctx context.Context, force []string, cause error) err
 	if err != nil {
 		return err
 	}
-	st.m.cfg.Logger.Warn("forced start",
-		"trusted", force, "in_sync", st.m.membership().Backends.InSync(), "epoch", next.Epoch, "err", cause)
+	st.logForce("trusted", force, "in_sync", st.m.membership().Backends.InSync(), "epoch", next.Epoch, "err", cause)
 	err = st.activate(ctx, next)
 	st.m.ledger.forceApplied = err == nil
 	return err
+}
+
+// logForce logs a forced start. That of a restore is no warning, because the operator has confirmed its preview.
+func (st *startup) logForce(attrs ...any) {
+	if st.decided {
+		st.m.cfg.Logger.Info("starting with the restored data", attrs...)
+	} else {
+		st.m.cfg.Logger.Warn("forced start", attrs...)
+	}
 }
 
 // forcedRecord returns the record for a forced start. The forced backends must be reachable and
@@ -158,8 +166,12 @@ func (st *startup) byForce(ctx context.Context, force []string, cause error) err
 // end with the same transaction and were packed equally far.
 func (st *startup) forcedRecord(ctx context.Context, force []string) (*membership, error) {
 	m := st.m
-	next := m.ledger.next(fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
-		strings.Join(force, ", "), strings.Join(m.membership().Backends.InSync(), ", ")))
+	how := "forced by the operator to trust"
+	if st.decided {
+		how = "restored from"
+	}
+	next := m.ledger.next(fmt.Sprintf("start, %s %s; previously in sync: %s",
+		how, strings.Join(force, ", "), strings.Join(m.membership().Backends.InSync(), ", ")))
 	for _, b := range m.backends {
 		if slices.Contains(force, b.cfg.Name) && !b.snapshot().connected() {
 			return next, st.refuse(ctx, fmt.Errorf("cannot open forced backend %s", b.cfg.Name))
