@@ -106,6 +106,9 @@ func partOfInstance(v Instance, name string) (any, bool) {
 	if len(v.Pairs) > 0 {
 		return find(v.Pairs, name)
 	}
+	if items := v.dictArgument(); items != nil {
+		return find(items.Pairs, name)
+	}
 	if v.New && v.Items == nil { // such as a named tuple
 		return part(v.Args, name)
 	}

@@ -123,6 +123,16 @@ func (v *Instance) canonical() Instance {
 	return c
 }
 
+// dictArgument returns the dict from which v is created, if that is its only argument. A frozendict, a Counter and
+// their subclasses store their items in that way.
+func (v *Instance) dictArgument() *Dict {
+	if len(v.Args) != 1 {
+		return nil
+	}
+	items, _ := v.Args[0].(*Dict)
+	return items
+}
+
 // elements returns the items of a list or tuple, and nil for any other value.
 func elements(v any) []any {
 	if list, ok := v.(*List); ok {
