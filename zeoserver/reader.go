@@ -158,6 +158,12 @@ func (c *conn) readCalls() (err error) {
 			return err
 		}
 		m, err := c.r.decoder.Message(body)
+		if bad, ok := errors.AsType[*zeowire.DecodeError](err); ok && bad.Begin != nil && c.r.registered {
+			if err := c.rejectMetadata(bad); err != nil {
+				return err
+			}
+			continue
+		}
 		if err != nil {
 			return err
 		}
@@ -194,6 +200,17 @@ func (c *conn) readCalls() (err error) {
 			}
 		}
 	}
+}
+
+// rejectMetadata begins a transaction whose metadata cannot be decoded, and rejects it.
+func (c *conn) rejectMetadata(bad *zeowire.DecodeError) error {
+	c.r.sendHeld()
+	earlier := c.currentTxn()
+	err := c.dispatch(*bad.Begin)
+	if t := c.currentTxn(); err == nil && t != nil && t != earlier {
+		t.reject(fmt.Errorf("the transaction's metadata is not supported: %s", bad.Reason))
+	}
+	return err
 }
 
 // detectPython2 settles the encoding after the first message, which shows the client's Python

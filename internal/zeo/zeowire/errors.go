@@ -27,6 +27,8 @@ type DecodeError struct {
 	Encoding Encoding
 	Offset   int // in the frame's body
 	Reason   string
+	// Begin is set if the message is a tpc_begin whose metadata is the problem. It is that call without the metadata.
+	Begin *Message
 }
 
 func (e *DecodeError) Error() string {

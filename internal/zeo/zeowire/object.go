@@ -24,12 +24,15 @@ import (
 // values.
 const WholeExtension = "raidstorage.extension"
 
+// frozenDict is a builtin that a server before Python 3.15 cannot decode.
+const frozenDict = "builtins.frozendict"
+
 // dataClass returns the Python 3 name of a class whose instances are plain data.
 func dataClass(path string) (string, bool) {
 	path = strings.Replace(path, "__builtin__.", "builtins.", 1)
 	switch path {
 	case "builtins.set", "builtins.frozenset", "builtins.bytearray", "builtins.complex", "builtins.range", "builtins.slice",
-		"datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta", "datetime.timezone",
+		frozenDict, "datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta", "datetime.timezone",
 		"decimal.Decimal", "fractions.Fraction", "uuid.UUID":
 		return path, true
 	case "builtins.xrange":
@@ -162,7 +165,7 @@ func (v Value) ReadBy(enc Encoding, server bool) bool {
 	case KindException, KindPrefix:
 		return false
 	case KindObject:
-		if enc == Msgpack || !server || !strings.HasPrefix(string(v.data), "builtins.") {
+		if enc == Msgpack || !server || !strings.HasPrefix(string(v.data), "builtins.") || string(v.data) == frozenDict {
 			return false
 		}
 	case KindBig:

@@ -98,7 +98,24 @@ func (m *pickleMachine) release() {
 	m.stack, m.marks, m.objects = m.stack[:0], m.marks[:0], m.objects[:0]
 }
 
-func (m *pickleMachine) fail(reason string) error { return m.d.fail(m.op, reason) }
+func (m *pickleMachine) fail(reason string) error {
+	return &DecodeError{Encoding: m.d.Encoding, Offset: m.op, Reason: reason, Begin: m.partialBegin()}
+}
+
+// partialBegin returns the call without its metadata if the stack holds a tpc_begin up to its extension, or else nil.
+func (m *pickleMachine) partialBegin() *Message {
+	const id, flag, name, txn, extension = 0, 1, 2, 3, 6 // positions on the stack
+	s := m.stack
+	if len(s) < extension || s[txn].v.kind != KindInt {
+		return nil
+	}
+	args := Tuple(s[txn].v, Bytes(nil), Bytes(nil), Dict())
+	begin, problem := messageOf([]Value{s[id].v, s[flag].v, s[name].v, args})
+	if problem != "" || begin.Name != TPCBegin {
+		return nil
+	}
+	return &begin
+}
 
 func (m *pickleMachine) run() (Value, error) {
 	for {
