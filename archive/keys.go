@@ -19,6 +19,8 @@ import (
 
 // GenerateKey returns the contents of a new key file, in the format of age-keygen, and its public
 // key. An encrypted archive cannot be restored without its key.
+//
+// The key is an X25519 key. For post-quantum [Options.Recipients], use [GenerateKeyFor].
 func GenerateKey() (key []byte, recipient string, err error) {
 	//lint:ignore SA1019 a post-quantum key cannot share an archive with X25519 recipients, and enlarges every object
 	id, err := age.GenerateX25519Identity()
@@ -26,6 +28,23 @@ func GenerateKey() (key []byte, recipient string, err error) {
 		return nil, "", err
 	}
 	return fmt.Appendf(nil, "# public key: %s\n%s\n", id.Recipient(), id), id.Recipient().String(), nil
+}
+
+// GenerateKeyFor is like [GenerateKey], but returns a key that can share an archive with the given
+// [Options.Recipients]. It is a post-quantum key if they are, because age does not mix the two kinds.
+func GenerateKeyFor(recipients []string) (key []byte, recipient string, err error) {
+	if !slices.ContainsFunc(recipients, isPostQuantum) {
+		return GenerateKey()
+	}
+	id, err := age.GenerateHybridIdentity()
+	if err != nil {
+		return nil, "", err
+	}
+	return fmt.Appendf(nil, "# public key: %s\n%s\n", id.Recipient(), id), id.Recipient().String(), nil
+}
+
+func isPostQuantum(recipient string) bool {
+	return strings.HasPrefix(strings.TrimSpace(recipient), "age1pq1")
 }
 
 // keyring encrypts and decrypts the objects of one archive. A nil keyring leaves them in clear.
@@ -112,6 +131,10 @@ func parseRecipients(names ...string) ([]age.Recipient, error) {
 // seal generates the secrets of a new archive.
 func (k *keyring) seal() (sealed []byte, err error) {
 	s := secrets{HashKey: make([]byte, sha256.Size), Recipients: slices.Concat(k.own, k.escrow)}
+	if slices.ContainsFunc(s.Recipients, func(r string) bool { return isPostQuantum(r) != isPostQuantum(s.Recipients[0]) }) {
+		return nil, newError(ErrKey, "use keys of one kind: age-keygen makes them with -pq=true or -pq=false",
+			"the key and the recipients mix post-quantum keys with others")
+	}
 	rand.Read(s.HashKey)
 	if k.recipients, err = parseRecipients(s.Recipients...); err != nil {
 		return nil, err
