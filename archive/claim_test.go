@@ -2,12 +2,14 @@ package archive_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -161,4 +163,36 @@ func TestRefusedStaleReplicaIsWarnedBeforeAnAdoption(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRestoredServerAsksTheOwnerAgainOnlyIfItHasReturned(t *testing.T) {
+	for _, returns := range []bool{false, true} {
+		t.Run(fmt.Sprint("returns=", returns), func(t *testing.T) {
+			withSite(t, func(s *site) {
+				private := opening.Private[*archive.Archiver]()
+				_, stop := s.runReplaceable()
+				pass(time.Minute)
+				s.ok(stop())
+				_, err := private.StakeClaim(s.Context(), s.open()) // by a restore that was interrupted
+				s.ok(err)
+				claim, err := private.StakeClaim(s.Context(), s.open())
+				s.ok(err)
+				db, err := s.restore(archive.Target{})
+				s.ok(err)
+				pass(time.Hour)
+				if returns {
+					_, stop = s.start(archive.Source{Storage: s.db, ID: "site"})
+					s.ok(stop())
+				}
+				s.ok(private.AdoptClaimed(s.Context(), s.open(), "", claim))
+				if left := s.store.keys("restore-"); !returns && len(left) > 0 {
+					s.Errorf("claims were not withdrawn: %v", left)
+				}
+				ar, _ := s.start(archive.Source{Storage: db, ID: "successor"})
+				if waits := ar.Status().Run == ""; waits != returns {
+					s.Errorf("the successor waits: %t", waits)
+				}
+			})
+		})
+	}
 }

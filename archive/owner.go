@@ -20,7 +20,7 @@ import (
 const (
 	// maxFormer is how many earlier owners a run records.
 	maxFormer = 16
-	// claimedFor is how long an adoption that a [Claim] has made needs no further question.
+	// claimedFor is how long an adoption that follows an unanswered claim needs no further question.
 	claimedFor = time.Minute
 )
 
@@ -199,8 +199,9 @@ func (s *session) askOwner(ctx context.Context, sv *survey, o ownership, current
 	if poll == 0 && o.owner.Source != "" && !s.source.pipelined { // it may be a server of release 0.4.0, which uploads
 		poll = s.claimPoll
 	}
-	// The server that has restored itself has just asked, and has not been refused before.
-	asked := o.adoption.Claimed && current && !s.refused && time.Since(o.adoption.Started).Abs() < claimedFor
+	// The server that has just been restored has asked already, and has not been refused before.
+	isRecent := time.Since(o.adoption.Started).Abs() < claimedFor
+	asked := (o.adoption.Claimed || o.adoption.Asked) && isRecent && current && !s.refused
 	if poll <= 0 || asked {
 		return nil
 	}

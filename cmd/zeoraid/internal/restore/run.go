@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -17,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -103,12 +105,17 @@ func (p *Plan) owns(ctx context.Context, m *Mirror, a *archive.Archive) bool {
 
 // askOwners refuses to replace a server that still writes to an archive (rule O7).
 func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
-	asked := make(map[*archive.Archive]*Mirror)
+	type question struct {
+		mirror  *Mirror
+		section string
+	}
+	asked := make(map[*archive.Archive]question)
 	for _, m := range p.restored() {
+		m.Choice.Claims = make(map[string]string)
 		for _, s := range m.adoptedBackups() {
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
 			if !p.owns(ctx, m, s.archive) {
-				asked[s.archive] = m
+				asked[s.archive] = question{m, s.Name}
 			}
 		}
 	}
@@ -116,12 +123,17 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 		step("checking for up to 30 s that no other server uses the backups")
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	for a, m := range asked {
+	var claims sync.Mutex
+	for a, q := range asked {
 		group.Go(func() error {
+			claim, err := opening.Private[*archive.Archiver]().StakeClaim(ctx, a)
 			// The mirror itself answers if it has completed an adoption meanwhile.
-			if err := a.AskOwner(ctx); errors.Is(err, archive.ErrForeign) && !p.owns(ctx, m, a) {
+			if errors.Is(err, archive.ErrForeign) && !p.owns(ctx, q.mirror, a) {
 				return err
 			}
+			claims.Lock()
+			defer claims.Unlock()
+			q.mirror.Choice.Claims[q.section] = claim
 			return ctx.Err() // a full or read-only archive blocks no restore, and the mirror asks again
 		})
 	}
