@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -71,6 +72,8 @@ type Cluster struct {
 type ClusterHost struct {
 	Name  string `json:"name"`
 	State string `json:"state"` // leads, taking over, stands by, other configuration, never leads, not there
+	// Version is that of the host's running server, or empty if it is unknown.
+	Version string `json:"version,omitempty"`
 	// ZEO and Admin are the addresses at which other machines reach the host, or empty if they cannot.
 	ZEO     string    `json:"zeo,omitempty"`
 	Admin   string    `json:"admin,omitempty"`
@@ -146,7 +149,8 @@ func (s *Server) clusterStatus() *Cluster {
 			h.Fault = (&release.TooOldError{Host: "host " + h.Name}).Error()
 		}
 		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches,
-			Priority: h.Priority, Fallback: h.Fallback && !readiness.RefusesCommits(h.Checks), Fault: oneLine(h.Fault)})
+			Version: oneLine(cmp.Or(h.Version, h.Release)), Priority: h.Priority,
+			Fallback: h.Fallback && !readiness.RefusesCommits(h.Checks), Fault: oneLine(h.Fault)})
 	}
 	names := s.cfg.Hosts
 	if c, ok := s.cfg.Cluster.(interface{ HostNames() []string }); ok { // a reload can change them

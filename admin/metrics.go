@@ -10,7 +10,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
@@ -58,6 +60,7 @@ type collector struct {
 	cluster  []metric[cluster.Status]
 	failover []metric[*Cluster]
 	etcd     *prometheus.Desc
+	build    *prometheus.Desc
 }
 
 func newCollector(s *Server) *collector {
@@ -69,6 +72,7 @@ func newCollector(s *Server) *collector {
 		zeo:      newZEOMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
 		failover: failoverMetrics(),
+		build:    prometheus.NewDesc("zeoraid_build_info", "1, with the version of the running server.", nil, prometheus.Labels{"version": serverid.Version()}),
 		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 if the leader has detected an etcd problem, such as a nearly full database; zeoraid status shows the details.", nil, nil),
 	}
 }
@@ -82,10 +86,12 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	describe(ch, c.cluster)
 	describe(ch, c.failover)
 	ch <- c.etcd
+	ch <- c.build
 }
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
+	ch <- prometheus.MustNewConstMetric(c.build, prometheus.GaugeValue, 1)
 	for name, e := range c.s.entries() {
 		var backups []promstatus.Backup
 		for _, b := range c.s.backups(name) {
@@ -96,6 +102,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		}
 		st := e.status()
 		c.mirrors.Collect(ch, name, st, backups)
+		c.mirrors.CollectFinishTimes(ch, name, health.FinishTimes(e.mirror))
 		for _, b := range st.Backends {
 			collect(ch, c.disk, e.monitor.Room(b.Name), labelValue(name), labelValue(b.Name))
 		}

@@ -1,10 +1,13 @@
 package admin
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/zeoraid/raidstorage/internal/base/latency"
+	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -16,6 +19,8 @@ type zeoMetrics struct {
 	leader  []metric[zeoserver.Status]
 	cluster []metric[zeoserver.Status]
 	serving *prometheus.Desc
+	// Only the leader reports commitPhases.
+	commitPhases, loadTimes *prometheus.Desc
 }
 
 // zeoHost is a [ClusterMember] that also serves clients as a standby.
@@ -77,6 +82,10 @@ func newZEOMetrics(clock func() time.Time) (m zeoMetrics) {
 			func(s zeoserver.Status) float64 { return float64(s.Standby.ForwardedCommits) }),
 	}
 	m.serving = prometheus.NewDesc("zeoraid_serving", "1 while this host serves clients, as the leader or as a standby.", nil, nil)
+	m.commitPhases = prometheus.NewDesc("zeoraid_zeo_commit_phase_seconds",
+		"Time that commits spent in each phase: lock_wait, vote, client (between vote and finish) and finish.", []string{"storage", "phase"}, nil)
+	m.loadTimes = prometheus.NewDesc("zeoraid_zeo_load_seconds",
+		fmt.Sprintf("Time that the storage took for a load, for a random one in %d.", latency.SampleRate), []string{"storage"}, nil)
 	return m
 }
 
@@ -85,12 +94,17 @@ func (m *zeoMetrics) describe(ch chan<- *prometheus.Desc) {
 	describe(ch, m.leader)
 	describe(ch, m.cluster)
 	ch <- m.serving
+	ch <- m.commitPhases
+	ch <- m.loadTimes
 }
 
 func (m *zeoMetrics) collect(ch chan<- prometheus.Metric, s *Server) {
 	all := s.served() // nil on a standby
 	for name, st := range all {
 		collect(ch, m.leader, st, labelValue(name))
+		for phase, counts := range latency.Of(&st).Commits {
+			ch <- promstatus.Histogram(m.commitPhases, counts, labelValue(name), latency.Phase(phase).String())
+		}
 	}
 	host, inCluster := s.cfg.Cluster.(zeoHost)
 	if inCluster {
@@ -99,6 +113,7 @@ func (m *zeoMetrics) collect(ch chan<- prometheus.Metric, s *Server) {
 	}
 	for name, st := range all {
 		collect(ch, m.everywhere, st, labelValue(name))
+		ch <- promstatus.Histogram(m.loadTimes, latency.Of(&st).Loads, labelValue(name))
 		if inCluster {
 			collect(ch, m.cluster, st, labelValue(name))
 		}

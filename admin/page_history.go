@@ -28,6 +28,7 @@ type sample struct {
 	commits, loads float64       // per second
 	commitLatency  time.Duration // the mean; 0 if no client has committed
 	backends       []backendSample
+	percentiles    []percentiles
 }
 
 type backendSample struct {
@@ -94,6 +95,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, r *history, e
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, served, at := m.Status(), s.served()[name], s.cfg.Clock()
+	histograms := histogramsOf(m, served)
 	scheduled := at     // runs of the schedule up to then are recorded
 	var cut storage.TID // the time of the latest pack; the horizon will not do, because a resync can raise it too
 	for {
@@ -117,6 +119,9 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, r *history, e
 			if !served.Start.IsZero() && at.After(then) { // the backends also count the reads that a commit causes
 				v.loads = float64(max(0, served.Loads-servedBefore.Loads)) / at.Sub(then).Seconds()
 			}
+			earlier := histograms
+			histograms = histogramsOf(m, served)
+			v.percentiles = percentilesBetween(earlier, histograms)
 			r.addSample(v)
 			schedule := s.entry(name).scheduler.Status()
 			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
@@ -172,6 +177,8 @@ type series struct {
 	CommitLatency []*float64      `json:"commit_latency"` // in milliseconds
 	Backends      []backendSeries `json:"copies"`
 	Growth        growthSeries    `json:"growth"`
+
+	Percentiles map[string]percentileSeries `json:"percentiles,omitempty"` // by the title of the chart
 }
 
 type growthSeries struct {
@@ -190,6 +197,7 @@ func seriesOf(samples []sample) series {
 	if len(samples) == 0 {
 		return v
 	}
+	v.Percentiles = percentileSeriesOf(samples)
 	place := make(map[string]int) // only the current backends are plotted
 	for i, c := range samples[len(samples)-1].backends {
 		place[c.name] = i

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/base/latency"
+	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -27,6 +29,45 @@ func TestCommitLatencyIsChartedForEachInterval(t *testing.T) {
 		}
 		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Mean commit latency <b>2.5 ms</b>") {
 			t.Errorf("the page lacks the latest value:\n%s", page)
+		}
+	})
+}
+
+func TestPercentilesAreChartedAndExported(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var waits latency.Histogram
+		waits.Observe(time.Minute) // before the interval
+		start := time.Now()
+		r := newRig(t, func(cfg *admin.Config) {
+			cfg.Server = func() map[string]zeoserver.Status {
+				status := zeoserver.Status{Start: start}
+				latency.Of(&status).Commits[latency.LockWait] = waits.Counts()
+				return map[string]zeoserver.Status{"main": status}
+			}
+		})
+		time.Sleep(11 * time.Second)
+		waits.Observe(7 * time.Millisecond)
+		r.backend("b").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Delay: 2 * time.Second})
+		r.commit(r.mirror, "slow")
+		time.Sleep(10 * time.Second)
+		for path, wanted := range map[string][]string{
+			"/page/hour": {`"Commits: lock wait":{"median":[null,7.5],"p99":[null,9.95]}`, `"Finish on b":{"median":[null,1750],"p99":[null,2485]}`},
+			"/":          {"Finish on b <b>1750.0 ms, 99%: 2485.0 ms</b>", "Loads <b>no samples</b>"},
+			"/metrics": {
+				`zeoraid_zeo_commit_phase_seconds_bucket{phase="lock_wait",storage="main",le="0.01"} 1`,
+				`zeoraid_zeo_commit_phase_seconds_count{phase="lock_wait",storage="main"} 2`,
+				`zeoraid_backend_finish_seconds_sum{backend="a",mirror="main"} 0`,
+				`zeoraid_backend_finish_seconds_sum{backend="b",mirror="main"} 2`,
+				`zeoraid_zeo_load_seconds_count{storage="main"} 0`,
+			},
+		} {
+			_, text := r.ask("GET", path, "")
+			for _, want := range wanted {
+				if !strings.Contains(text, want) {
+					t.Errorf("%s lacks %s:\n%s", path, want, text)
+				}
+			}
 		}
 	})
 }

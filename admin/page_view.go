@@ -73,7 +73,10 @@ type mirrorView struct {
 }
 
 // latestView holds the latest values of the charts.
-type latestView struct{ Commits, CommitLatency, Loads, Latency, Lag string }
+type latestView struct {
+	Commits, CommitLatency, Loads, Latency, Lag string
+	Percentiles                                 []percentileView
+}
 
 type backendView struct {
 	Backend
@@ -365,6 +368,7 @@ func latestViewOf(samples []sample) *latestView {
 	}
 	v := &latestView{Commits: present.Rate(last.commits), Loads: present.Rate(last.loads), Lag: "none",
 		Latency: formatLatency(latency, "unknown"), CommitLatency: formatLatency(last.commitLatency, "no commits")}
+	v.Percentiles = percentileViewsOf(last)
 	if lag >= time.Second {
 		v.Lag = present.Duration(lag)
 	}

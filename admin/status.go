@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -51,8 +52,9 @@ func (t *TID) UnmarshalText(b []byte) error {
 // Status is the response to GET /status.
 type Status struct {
 	Time    time.Time `json:"time"`
-	Mirrors []Mirror  `json:"mirrors"` // sorted by name
-	Servers []Served  `json:"servers"` // the ZEO server's status for each storage, sorted by name
+	Version string    `json:"version,omitempty"` // of the responding server; empty up to release 0.10.0
+	Mirrors []Mirror  `json:"mirrors"`           // sorted by name
+	Servers []Served  `json:"servers"`           // the ZEO server's status for each storage, sorted by name
 	Cluster *Cluster  `json:"cluster,omitempty"`
 	// Notes states the limits of the protection that may be intended, and so raise no alert.
 	Notes []string `json:"notes,omitempty"`
@@ -149,7 +151,7 @@ type Backend struct {
 type Change struct {
 	Kind   string    `json:"kind"` // a [raidstorage.EventKind]: state, repair or room
 	Time   time.Time `json:"time"`
-	From   string    `json:"from"`
+	From   string    `json:"from"` // a state, or "starting"
 	To     string    `json:"to"`
 	Reason string    `json:"reason,omitempty"`
 }
@@ -217,6 +219,7 @@ type Served struct {
 // Status returns the status that GET /status serves.
 func (s *Server) Status() Status {
 	st := Status{Time: s.cfg.Clock().UTC(), Mirrors: []Mirror{}, Servers: []Served{}, Cluster: s.clusterStatus()}
+	st.Version = serverid.Version()
 	if s.cfg.Notes != nil {
 		st.Notes = s.cfg.Notes()
 	}
@@ -415,7 +418,11 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room, hasSource bool) 
 func changesOf(history []raidstorage.Event) []Change {
 	all := []Change{}
 	for _, e := range history {
-		all = append(all, Change{Kind: string(e.Kind), Time: e.Time, From: e.From.String(), To: e.To.String(), Reason: oneLine(e.Reason)})
+		c := Change{Kind: string(e.Kind), Time: e.Time, From: e.From.String(), To: e.To.String(), Reason: oneLine(e.Reason)}
+		if e.Initial {
+			c.From = "starting"
+		}
+		all = append(all, c)
 	}
 	return all
 }

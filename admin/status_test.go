@@ -111,6 +111,9 @@ func sameKeys(t *testing.T, ours admin.Mirror, theirs raidstorage.Status) bool {
 				if path == "/backends/history" && (k == "kind" || k == "condition" || k == "backend") {
 					continue // redundant in a backend's history
 				}
+				if path == "/backends/history" && k == "initial" && got["from"] == "starting" {
+					continue
+				}
 				if path == "/membership" && slices.Contains([]string{"first", "last", "left", "held", "forced", "obeyed", "overruled", "tails", "reached"}, k) {
 					continue // needed only by the next start
 				}

@@ -8,6 +8,10 @@ const charts = {
 	loads: all => [{ values: all.loads }],
 	latency: all => all.copies.map(c => ({ name: c.name, values: c.latency })),
 	lag: all => all.copies.map(c => ({ name: c.name, values: c.lag })),
+	percentiles: (all, { title }) => {
+		const { median = [], p99 = [] } = all.percentiles?.[title] ?? {} // the page can be newer than the series
+		return [{ name: 'median', values: median }, { name: '99%', values: p99 }]
+	},
 	growth: all => [{ values: all.sizes }],
 }
 const written = { // formatters by chart
@@ -16,6 +20,7 @@ const written = { // formatters by chart
 	growth: size,
 	latency: milliseconds,
 	commitLatency: milliseconds,
+	percentiles: milliseconds,
 	lag: v => v < 120 ? number(v) + ' s' : v < 7200 ? number(v / 60) + ' min' : number(v / 3600) + ' h',
 }
 let latest = {}
@@ -26,7 +31,7 @@ export function draw(mirrors) {
 	for (const figure of document.querySelectorAll('figure[data-chart]')) {
 		const { chart } = figure.dataset, mirror = mirrors[figure.closest('[data-mirror]').dataset.mirror]
 		const all = chart === 'growth' ? mirror?.growth : mirror
-		if (all?.times.length > 1) plot(figure, all.times, charts[chart](all))
+		if (all?.times.length > 1) plot(figure, all.times, charts[chart](all, figure.dataset))
 	}
 }
 

@@ -33,6 +33,7 @@ func (e env) details(ctx context.Context, args []string) int {
 		for _, note := range st.Notes {
 			d.heading("note: %s", note)
 		}
+		d.heading("%s", describeVersions(st))
 		d.w.Flush() // a write error cannot be reported
 	})
 }

@@ -5,6 +5,7 @@ package main
 import (
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/storage"
@@ -30,18 +31,21 @@ func newJSONBackup(mirror string, b admin.Backup) jsonBackup {
 // jsonStatus is the output of status and details.
 type jsonStatus struct {
 	*admin.Status
+	Verdict string       `json:"verdict"` // the exit status as a word
 	Mirrors []jsonMirror `json:"mirrors"`
 }
 
 type jsonMirror struct {
 	admin.Mirror
-	Backups []jsonBackup `json:"backups,omitempty"`
+	Warnings []raidstorage.Warning `json:"warnings"`
+	Backups  []jsonBackup          `json:"backups,omitempty"`
 }
 
 func newJSONStatus(st *admin.Status) jsonStatus {
-	j := jsonStatus{Status: st, Mirrors: []jsonMirror{}}
+	verdicts := map[int]string{exitClean: "ok", exitRecovering: "warning", exitFindings: "critical", exitUnknown: "unknown"}
+	j := jsonStatus{Status: st, Verdict: verdicts[healthStatus(st)], Mirrors: []jsonMirror{}}
 	for _, m := range st.Mirrors {
-		mirror := jsonMirror{Mirror: m}
+		mirror := jsonMirror{Mirror: m, Warnings: append([]raidstorage.Warning{}, m.Warnings...)}
 		for _, b := range m.Backups {
 			mirror.Backups = append(mirror.Backups, newJSONBackup(m.Name, b))
 		}

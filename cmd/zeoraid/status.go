@@ -45,6 +45,7 @@ func (e env) status(ctx context.Context, args []string) int {
 		for _, note := range st.Notes {
 			o.paragraph("\n", "note: "+note)
 		}
+		o.paragraph("\n", describeVersions(st))
 	})
 }
 
@@ -84,11 +85,36 @@ func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []str
 	} else {
 		show(&f, st)
 	}
+	return healthStatus(st)
+}
+
+// healthStatus returns the exit status for st.
+func healthStatus(st *admin.Status) int {
+	if len(st.Mirrors) == 0 { // a cluster without a leader
+		return exitFindings
+	}
 	status := conditionStatus(worstCondition(st.Mirrors))
 	if status == exitClean && needsAttention(st) {
 		return exitRecovering // which monitoring shows as WARNING
 	}
 	return status
+}
+
+// describeVersions returns the version of the running server, or of each running host.
+func describeVersions(st *admin.Status) string {
+	if st.Version == "" {
+		return "running version: 0.10.0 or earlier"
+	}
+	if st.Cluster == nil {
+		return "running version: " + st.Version
+	}
+	var hosts []string
+	for _, h := range st.Cluster.Hosts {
+		if h.State != "not there" {
+			hosts = append(hosts, cmp.Or(h.Version, "unknown")+" on "+h.Name)
+		}
+	}
+	return "running versions: " + strings.Join(hosts, ", ")
 }
 
 // outageGrace is how long an asynchronous backend or a spare may be failed before it affects

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -63,8 +64,15 @@ func (o statusTable) mirror(m admin.Mirror) {
 
 // backupLines describes how current each backup of a mirror is.
 func backupLines(m admin.Mirror) (lines []string) {
+	if len(m.Backups) == 0 {
+		return []string{"backup: none"}
+	}
 	for _, b := range m.Backups {
 		line := "backup " + b.Name + ": " + b.State
+		if b.RestorableThrough == 0 && b.State == admin.BackupStarting {
+			lines = append(lines, line+", not up to date yet; earlier backups, if any, stay restorable")
+			continue
+		}
 		if b.RestorableThrough == 0 {
 			lines = append(lines, line+", nothing is known to be restorable")
 			continue
@@ -92,9 +100,9 @@ func (o statusTable) lostHosts(st *admin.Status) {
 	}
 }
 
-// table prints one row per backend.
+// table prints one row per backend. Locations that do not fit follow below, because they often differ only in their middle.
 func (o statusTable) table(m admin.Mirror) {
-	t := newTable(column{title: "BACKEND"}, column{title: "LOCATION", cutStart: true}, column{title: "ROLE"}, column{title: "STATE"},
+	t := newTable(column{title: "BACKEND"}, column{title: "LOCATION", optional: true}, column{title: "ROLE"}, column{title: "STATE"},
 		column{title: "LAG"}, column{title: "SIZE"}, column{title: "FREE"})
 	for _, b := range m.Backends {
 		state := b.State
@@ -107,6 +115,14 @@ func (o statusTable) table(m admin.Mirror) {
 		t.add(b.Name, b.Place, b.Role, state, lag, sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0))
 	}
 	t.print(o.w, o.width)
+	if widths, fits := t.fit(o.width); fits && widths[1] == 0 {
+		fmt.Fprintln(o.w)
+		for _, b := range m.Backends {
+			if b.Place != "" {
+				printLine(o.w, "location of %s: %s", b.Name, b.Place)
+			}
+		}
+	}
 }
 
 // printProblem prints the problem of a backend with its remedy, and reports whether there is one.
@@ -151,7 +167,8 @@ func (o statusTable) hint(text string) {
 func (o statusTable) paragraph(before, text string) {
 	fmt.Fprint(o.w, before)
 	line, gap := "", ""
-	for word := range strings.FieldsSeq(plaintext.Line(text)) {
+	words := regexp.MustCompile(`\S*\d-\d\d \d\d:\S+ UTC\S*|\S+`) // a time counts as one
+	for _, word := range words.FindAllString(plaintext.Line(text), -1) {
 		if gap != "" && utf8.RuneCountInString(line+gap+word) > o.width {
 			fmt.Fprintln(o.w, line)
 			line, gap = " ", " "

@@ -46,13 +46,15 @@ right: failed for 13 min: write /srv/b/var/filestorage/Data.fs: no space left on
   bytes of 100 GB are free at /srv/b/var/filestorage/Data.fs
 make room on its disk; then:
   zeoraid recover right -wait -admin 8181
+
+backup: none
 `
 	if diff := cmp.Diff(renderTable(100, degraded(now), now), want); diff != "" {
 		t.Errorf("on a wide terminal (got, want):\n%s", diff)
 	}
 	narrow := renderTable(71, degraded(now), now)
-	if !strings.Contains(narrow, "left     ...orage/Data.fs  full   in sync") {
-		t.Errorf("a long place is not shortened:\n%s", narrow)
+	if !strings.Contains(narrow, "left     full   in sync") || !strings.Contains(narrow, "location of left: /srv/a/var/filestorage/Data.fs\n") {
+		t.Errorf("a long location is not shown in full below the table:\n%s", narrow)
 	}
 	for line := range strings.Lines(narrow) {
 		if n := utf8.RuneCountInString(strings.TrimSpace(line)); n > 71 {
@@ -85,6 +87,8 @@ b
   lag       none
   size      ?
   free      ?
+
+backup: none
 `
 	if diff := cmp.Diff(renderTable(40, m, time.Time{}), want); diff != "" {
 		t.Errorf("on a narrow terminal (got, want):\n%s", diff)
@@ -156,9 +160,12 @@ func TestStatusTableShowsHowCurrentEachBackupIs(t *testing.T) {
 backup near: archiving, up to date, restorable through 2025-03-31 10:50:00 UTC
 backup far: archiving, 3 s behind, restorable through 2025-03-31 10:42:00 UTC
 backup gap: failing, restorable through 2025-03-31 10:42:00 UTC
-backup new: starting, nothing is known to be restorable
+backup new: starting, not up to date yet; earlier backups, if any, stay restorable
 `
 	if got := renderTable(100, m, time.Now()); !strings.HasSuffix(got, want) {
 		t.Errorf("got:\n%s\nwant at the end:%s", got, want)
+	}
+	if got := renderTable(75, m, time.Now()); !strings.Contains(got, "restorable through\n  2025-03-31 10:50:00 UTC\n") {
+		t.Errorf("a time is split:\n%s", got)
 	}
 }

@@ -12,6 +12,8 @@ type Host struct {
 	Name string `json:"name"`
 	// Release is the number of the host's release, so that a later one can recognize it. It may be empty.
 	Release string `json:"release,omitempty"`
+	// Version is the host's exact version, for display. It is empty up to release 0.10.0.
+	Version string `json:"version,omitempty"`
 	// ZEO and Admin are the host's advertised addresses for ZEO clients and for the admin API.
 	ZEO   string `json:"zeo,omitempty"`
 	Admin string `json:"admin,omitempty"`

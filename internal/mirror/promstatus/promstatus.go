@@ -40,9 +40,9 @@ type Backup struct {
 
 // Set holds the metrics of a mirror, its backends and its backups. It is immutable.
 type Set struct {
-	hasFixedName                    bool
-	descs                           []*prometheus.Desc
-	condition, state, role, warning *prometheus.Desc
+	hasFixedName                            bool
+	descs                                   []*prometheus.Desc
+	condition, state, role, warning, finish *prometheus.Desc
 
 	mirror   []Metric[raidstorage.Status]
 	backend  []Metric[raidstorage.BackendStatus]
@@ -71,6 +71,7 @@ func NewSet(mirror string) *Set {
 	s.role = desc("zeoraid_backend_role", "1 for the current role of the backend, 0 for the others.", "backend", "role")
 	s.warning = desc("zeoraid_warning",
 		"1 for each active warning. The backend label is empty if the warning concerns the whole mirror.", "backend", "kind")
+	s.finish = desc("zeoraid_backend_finish_seconds", "Time that the backend took to make a commit durable.", "backend")
 	s.mirror = mirrorMetrics(desc)
 	s.backend = backendMetrics(desc)
 	s.recovery = recoveryMetrics(desc)

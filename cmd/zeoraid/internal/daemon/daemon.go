@@ -30,6 +30,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -106,6 +107,7 @@ func Run(ctx context.Context, opts Options) error {
 	defer output.Close()
 	manager := newSystemd(logger)
 	logger = withHints(ctx, manager.extendWhileSaving(), cfg)
+	logger.Info("starting", "version", serverid.Version())
 	logWarnings(logger, cfg)
 	if chowned > 0 {
 		logger.Warn("changed the owner of files created by root", "user", cfg.Runner.User, "files", chowned)

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/monitor"
 )
@@ -48,7 +49,7 @@ func (h *host) announcement() cluster.Host {
 	me.SortedConfig, me.DiskHung = sortedDigest(cfg), h.diskHung.Load()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
-	me.Release = release.Next
+	me.Release, me.Version = release.Next, serverid.Version()
 	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me
