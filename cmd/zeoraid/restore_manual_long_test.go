@@ -48,6 +48,9 @@ func TestManualReplacesALostServer(t *testing.T) {
 	s.start()
 	wantOne(t, s.server.zeo, 20, last)
 	s.checkTheResult()
+	if log := s.server.log.String(); strings.Contains(log, "forced") || strings.Contains(log, "previous owner still runs") {
+		t.Errorf("the restored server reports a forced start, or repeats the command's question:\n%s", log)
+	}
 }
 
 func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {

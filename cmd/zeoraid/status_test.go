@@ -53,6 +53,7 @@ func TestStatusLineAndDetails(t *testing.T) {
 		t.Fatal(err)
 	}
 	got.Time, client.Time = time.Time{}, time.Time{}
+	client.Mirrors[0].Warnings = []raidstorage.Warning{} // only the command prints an empty list
 	if diff := cmp.Diff(&got, client); diff != "" {
 		t.Errorf("JSON (got, want):\n%s", diff)
 	}
