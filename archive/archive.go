@@ -208,15 +208,12 @@ func (a *Archive) Encrypted() bool { return a.keys != nil }
 // and accepts the loss of each [Timeline.Undecided]. Nothing is deleted, but those and the previous owner's
 // timelines expire like any others.
 func (a *Archive) Adopt(ctx context.Context, id string) error {
-	return a.adopt(ctx, &run{Adopt: true, Source: id})
-}
-
-func (a *Archive) adopt(ctx context.Context, adoption *run) error {
+	adoption := &run{Adopt: true, Source: id}
 	runs, err := a.loadRuns(ctx)
 	if err == nil {
 		err = a.putRun(ctx, adoption, runs)
 	}
-	if err == nil && adoption.Source == "" { // a running owner objects now, and not only when a mirror asks during its next outage
+	if err == nil && id == "" { // a running owner objects now, and not only when a mirror asks during its next outage
 		_ = a.putBytes(ctx, claimPrefix+adoption.id+claimSuffix, []byte("\n"))
 	}
 	if err != nil {

@@ -23,7 +23,6 @@ type run struct {
 	Started time.Time `json:"started"`
 	Adopt   bool      `json:"adopt,omitempty"`   // not a run, but a change of owner
 	Claimed bool      `json:"claimed,omitempty"` // that change was not made by an operator
-	Asked   bool      `json:"asked,omitempty"`   // the previous owner had not objected to the claim of a restore
 	Root    string    `json:"root,omitempty"`    // the first run of its ancestry, if it has a parent
 	Parent  string    `json:"parent,omitempty"`  // the run that it continues
 	After   hexTID    `json:"after"`             // the transaction after which its log starts

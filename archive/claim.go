@@ -19,7 +19,6 @@ import (
 
 const (
 	claimPrefix     = "claims/"
-	stakedPrefix    = claimPrefix + "restore-" // see StakeClaim
 	claimSuffix     = ".claim"
 	objectionSuffix = ".objection"
 	// unrelatedSuffix follows the id of a run whose mirror has come back with another database.
@@ -92,52 +91,34 @@ func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
 // AskOwner waits up to 30 seconds for a sign that the server that last wrote to the archive still runs,
 // and returns [ErrForeign] if it does. It leaves the ownership unchanged.
 func (a *Archive) AskOwner(ctx context.Context) error {
-	claim, err := privateAPI{}.StakeClaim(ctx, a)
-	if claim != "" {
-		(&Claim{a: a, key: claim}).Withdraw(ctx)
-	}
+	_, err := a.askOwner(ctx)
 	return err
 }
 
-// StakeClaim is like [Archive.AskOwner], but leaves an unanswered claim in the archive, and returns its key.
-// An owner that returns later still objects to it.
-func (privateAPI) StakeClaim(ctx context.Context, a *Archive) (claim string, err error) {
+// StakeClaim is like [Archive.AskOwner], but then leaves a claim that names the silent owner's run. Until that owner
+// returns and objects, its replacement need not ask again (rule O7).
+func (privateAPI) StakeClaim(ctx context.Context, a *Archive) error {
+	owner, err := a.askOwner(ctx)
+	if owner == nil || err != nil {
+		return err
+	}
+	return a.putBytes(ctx, claimPrefix+owner.id+claimSuffix, []byte("\n"))
+}
+
+// askOwner implements AskOwner. It returns the run whose server it has asked, or nil.
+func (a *Archive) askOwner(ctx context.Context) (*run, error) {
 	sv, err := a.survey(ctx)
 	if err != nil {
-		return "", fmt.Errorf("read archive %s: %w", a.Name(), err)
+		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
 	}
 	owner := findOwner(sv.runs).owner
 	if owner == nil || len(sv.timelines) == 0 {
-		return "", nil
+		return nil, nil
 	}
 	c := a.newClaim(sv, owner)
-	c.key = stakedPrefix + randomName()
-	c.scope, c.wait = c.key, adoptionWait(c.poll)
-	if err := c.Ask(ctx); err != nil {
-		c.Withdraw(ctx)
-		return "", err
-	}
-	return c.key, nil
-}
-
-// AdoptClaimed is [Archive.Adopt] after StakeClaim has returned claim. If the claim has stood unanswered until
-// now, the next source need not ask the previous owner again (rule O7). It withdraws the claims of all restores.
-func (privateAPI) AdoptClaimed(ctx context.Context, a *Archive, id, claim string) error {
-	if claim == "" {
-		return a.Adopt(ctx, id)
-	}
-	objects, err := a.list(ctx, claimPrefix)
-	stands := slices.ContainsFunc(objects, func(o Object) bool { return o.Key == claim+claimSuffix })
-	isUnanswered := err == nil && stands && !hasObjection(objects, claim, "")
-	if err := a.adopt(ctx, &run{Adopt: true, Source: id, Asked: isUnanswered}); err != nil {
-		return err
-	}
-	for _, o := range objects {
-		if strings.HasPrefix(o.Key, stakedPrefix) && strings.HasSuffix(o.Key, claimSuffix) {
-			_ = a.store.Delete(ctx, o.Key) // expiry removes what is left
-		}
-	}
-	return nil
+	c.wait = adoptionWait(c.poll)
+	defer c.Withdraw(ctx)
+	return owner, c.Ask(ctx)
 }
 
 // newClaim returns a claim with a random key that does not wait.

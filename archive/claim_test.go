@@ -1,8 +1,8 @@
 package archive_test
 
 import (
+	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -165,31 +165,37 @@ func TestRefusedStaleReplicaIsWarnedBeforeAnAdoption(t *testing.T) {
 	})
 }
 
-func TestRestoredServerAsksTheOwnerAgainOnlyIfItHasReturned(t *testing.T) {
-	for _, returns := range []bool{false, true} {
-		t.Run(fmt.Sprint("returns=", returns), func(t *testing.T) {
+func TestRestoredServerAsksTheOwnerAgainUnlessItHasStayedSilent(t *testing.T) {
+	for _, owner := range []string{"is lost", "runs", "reconnects", "restarts"} {
+		t.Run(owner, func(t *testing.T) {
 			withSite(t, func(s *site) {
-				private := opening.Private[*archive.Archiver]()
-				_, stop := s.runReplaceable()
+				source := archive.Source{Storage: s.db, ID: "site"}
+				old, stop := s.runReplaceable()
 				pass(time.Minute)
-				s.ok(stop())
-				_, err := private.StakeClaim(s.Context(), s.open()) // by a restore that was interrupted
-				s.ok(err)
-				claim, err := private.StakeClaim(s.Context(), s.open())
-				s.ok(err)
-				db, err := s.restore(archive.Target{})
-				s.ok(err)
-				pass(time.Hour)
-				if returns {
-					_, stop = s.start(archive.Source{Storage: s.db, ID: "site"})
+				if owner != "runs" {
 					s.ok(stop())
 				}
-				s.ok(private.AdoptClaimed(s.Context(), s.open(), "", claim))
-				if left := s.store.keys("restore-"); !returns && len(left) > 0 {
-					s.Errorf("claims were not withdrawn: %v", left)
+				err := opening.Private[*archive.Archiver]().StakeClaim(s.Context(), s.open())
+				if errors.Is(err, archive.ErrForeign) != (owner == "runs") {
+					s.Fatalf("the claim: %v", err)
 				}
+				db, err := s.restore(archive.Target{})
+				s.ok(err)
+				switch owner {
+				case "runs":
+					s.ok(stop())
+				case "reconnects": // and continues its run
+					ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+					defer cancel()
+					old.WatchClaims(ctx, source)
+				case "restarts":
+					_, stop = s.start(source)
+					s.ok(stop())
+				}
+				pass(time.Hour)
+				s.ok(s.open().Adopt(s.Context(), ""))
 				ar, _ := s.start(archive.Source{Storage: db, ID: "successor"})
-				if waits := ar.Status().Run == ""; waits != returns {
+				if waits := ar.Status().Run == ""; waits != (owner != "is lost") {
 					s.Errorf("the successor waits: %t", waits)
 				}
 			})

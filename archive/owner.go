@@ -20,7 +20,7 @@ import (
 const (
 	// maxFormer is how many earlier owners a run records.
 	maxFormer = 16
-	// claimedFor is how long an adoption that follows an unanswered claim needs no further question.
+	// claimedFor is how long an adoption that a [Claim] has made needs no further question.
 	claimedFor = time.Minute
 )
 
@@ -77,6 +77,14 @@ func findOwner(runs []*run) (o ownership) {
 }
 
 func (o ownership) belongsTo(id string) bool { return o.owner == nil || o.owner.Source == id }
+
+// isSilent reports whether the owner has left the claim of a restore unanswered; see StakeClaim.
+func (o ownership) isSilent() bool {
+	has := func(suffix string) bool {
+		return slices.ContainsFunc(o.claims, func(c Object) bool { return c.Key == claimPrefix+o.owner.id+suffix })
+	}
+	return has(claimSuffix) && !has(objectionSuffix)
+}
 
 func (a *Archive) ownership(ctx context.Context, runs []*run) (o ownership, err error) {
 	o = findOwner(runs)
@@ -199,9 +207,9 @@ func (s *session) askOwner(ctx context.Context, sv *survey, o ownership, current
 	if poll == 0 && o.owner.Source != "" && !s.source.pipelined { // it may be a server of release 0.4.0, which uploads
 		poll = s.claimPoll
 	}
-	// The server that has just been restored has asked already, and has not been refused before.
-	isRecent := time.Since(o.adoption.Started).Abs() < claimedFor
-	asked := (o.adoption.Claimed || o.adoption.Asked) && isRecent && current && !s.refused
+	// The restore has asked already, and its server has not been refused before.
+	justClaimed := o.adoption.Claimed && time.Since(o.adoption.Started).Abs() < claimedFor
+	asked := (justClaimed || o.isSilent()) && current && !s.refused
 	if poll <= 0 || asked {
 		return nil
 	}

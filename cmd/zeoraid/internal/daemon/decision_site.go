@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
@@ -216,12 +215,8 @@ func (s *site) Prepare(ctx context.Context, d *decision.Decision, c decision.Cho
 		}
 	}
 	for _, b := range inv.archives {
-		claim := c.Claims[b.section]
-		if id, needed := inv.adoptionFor(b); (needed || claim != "") && slices.Contains(c.Adopt, b.section) {
-			adopt := func(ctx context.Context) (any, error) {
-				return nil, opening.Private[*archive.Archiver]().AdoptClaimed(ctx, b.Archive, id, claim)
-			}
-			if _, err := examine.Ask(ctx, adopt); err != nil {
+		if id, needed := inv.adoptionFor(b); needed && slices.Contains(c.Adopt, b.section) {
+			if _, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, b.Adopt(ctx, id) }); err != nil {
 				inv.logger.Warn("cannot adopt the archive", "backup", b.section, "err", err) // the backup's warning says what to do
 			}
 		}

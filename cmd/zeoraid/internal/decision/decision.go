@@ -67,8 +67,6 @@ type Choice struct {
 	SavedLogPath string      `json:"kept,omitempty"`
 	// Adopt lists the <backup> sections whose owners have not objected (rule O7).
 	Adopt []string `json:"adopt,omitempty"`
-	// Claims holds the claims that those owners have left unanswered, by section.
-	Claims map[string]string `json:"claims,omitempty"`
 }
 
 // Discards reports whether c gives up any transaction that was found.

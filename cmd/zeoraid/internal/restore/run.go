@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -105,17 +104,12 @@ func (p *Plan) owns(ctx context.Context, m *Mirror, a *archive.Archive) bool {
 
 // askOwners refuses to replace a server that still writes to an archive (rule O7).
 func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
-	type question struct {
-		mirror  *Mirror
-		section string
-	}
-	asked := make(map[*archive.Archive]question)
+	asked := make(map[*archive.Archive]*Mirror)
 	for _, m := range p.restored() {
-		m.Choice.Claims = make(map[string]string)
 		for _, s := range m.adoptedBackups() {
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
 			if !p.owns(ctx, m, s.archive) {
-				asked[s.archive] = question{m, s.Name}
+				asked[s.archive] = m
 			}
 		}
 	}
@@ -123,17 +117,13 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 		step("checking for up to 30 s that no other server uses the backups")
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	var claims sync.Mutex
-	for a, q := range asked {
+	for a, m := range asked {
 		group.Go(func() error {
-			claim, err := opening.Private[*archive.Archiver]().StakeClaim(ctx, a)
+			err := opening.Private[*archive.Archiver]().StakeClaim(ctx, a)
 			// The mirror itself answers if it has completed an adoption meanwhile.
-			if errors.Is(err, archive.ErrForeign) && !p.owns(ctx, q.mirror, a) {
+			if errors.Is(err, archive.ErrForeign) && !p.owns(ctx, m, a) {
 				return err
 			}
-			claims.Lock()
-			defer claims.Unlock()
-			q.mirror.Choice.Claims[q.section] = claim
 			return ctx.Err() // a full or read-only archive blocks no restore, and the mirror asks again
 		})
 	}
