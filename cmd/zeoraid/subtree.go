@@ -165,7 +165,7 @@ func (e env) export(ctx context.Context, args []string) int {
 		"new .zexp file that ZODB and Zope can import. If parent pointers lead to most of the\n"+
 		"database, the export is refused; use \"zeoraid undelete\" instead.\n")
 	path := c.set.String("o", "", "write to the new `FILE` (default OID.zexp)")
-	force := c.set.Bool("force", false, "export even if that includes the object's container or most of the database,\nor has weak or cross-database references to objects outside the export")
+	force := c.set.Bool("force", false, "export even if that includes the object's container or most of the database")
 	if status, ok := c.parse(ctx, args); !ok {
 		return status
 	}
@@ -179,7 +179,8 @@ func (e env) export(ctx context.Context, args []string) int {
 	}
 	status := c.printReport(r, "exported to "+*path)
 	if r.Weak.Count > 0 {
-		printLine(e.stdout, "note: only ZODB 6.5.1 or later can import weak and cross-database references")
+		printLine(e.stdout, "note: only ZODB 6.5.1 or later imports weak and cross-database references; "+
+			"those that lead out of the export keep their oids, which on another site belong to other objects")
 	}
 	printLine(e.stdout, "next: import the file with Import/Export in Zope's management interface, or with ZODB's importFile")
 	return status

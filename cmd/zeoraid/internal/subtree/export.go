@@ -26,19 +26,15 @@ const (
 )
 
 // Export writes the subtree to a new file, which gets the name path only when it is complete. Unless force
-// is set, it refuses a subtree that refers to objects outside it, or that includes its own container or most
-// of the rest of the database.
+// is set, it refuses a subtree that includes its own container or most of the rest of the database.
 func Export(ctx context.Context, sel Selection, path string, force bool) (Report, error) {
 	r, err := newReader(ctx, sel)
 	if err != nil {
 		return Report{}, err
 	}
-	members, weak, err := r.survey(ctx)
+	members, err := r.survey(ctx)
 	if err == nil && !force {
 		err = r.checkExtent(ctx, members)
-	}
-	if err == nil && !force {
-		err = r.checkWeak(ctx, weak, members)
 	}
 	if err != nil {
 		return Report{}, err
@@ -56,32 +52,16 @@ func Export(ctx context.Context, sel Selection, path string, force bool) (Report
 	return r.report, nil
 }
 
-// survey counts and returns the objects of the subtree. weak lists those with weak or cross-database references.
-func (r *reader) survey(ctx context.Context) (members objgraph.Set, weak []storage.OID, err error) {
-	members = objgraph.Set{}
-	err = r.walk(ctx, r.Source, r.Before, members, []storage.OID{r.OID}, func(o object) error {
+// survey counts and returns the objects of the subtree.
+func (r *reader) survey(ctx context.Context) (objgraph.Set, error) {
+	members := objgraph.Set{}
+	return members, r.walk(ctx, r.Source, r.Before, members, []storage.OID{r.OID}, func(o object) error {
 		if o.Data == nil {
 			r.report.Dangling.add(o.oid, nil)
-			return nil
-		}
-		r.count(o)
-		if o.weak {
-			weak = append(weak, o.oid)
+		} else {
+			r.count(o)
 		}
 		return nil
-	})
-	return members, weak, err
-}
-
-// checkWeak refuses the references that an import does not map to its copies. They keep their oids, which in
-// another database are those of unrelated objects.
-func (r *reader) checkWeak(ctx context.Context, weak []storage.OID, members objgraph.Set) error {
-	return r.walk(ctx, r.Source, r.Before, objgraph.Set{}, weak, func(o object) error {
-		if o.Data == nil || !refersOutside(o.Data, members) {
-			return errSkip
-		}
-		return location.Refuse(`use "zeoraid undelete", which preserves such references, or add -force to keep their oids, which are right only on this site`,
-			"its weak or cross-database reference leads out of the export (class %s)", pickleref.ClassName(o.Data))
 	})
 }
 

@@ -294,20 +294,13 @@ func TestLostBlob(t *testing.T) {
 	}
 }
 
-func TestExportKeepsWeakReferencesWithinTheSubtree(t *testing.T) {
-	s := newSite(t, records{page: strings.Replace(weakRecord, "\x02\x85", "\x05\x85", 1)}) // to file
-	if r, err := Export(t.Context(), s.selection(s.live), filepath.Join(t.TempDir(), "x.zexp"), false); err != nil || r.Weak.Count != 1 {
+func TestWeakReferencesAreKeptAndReported(t *testing.T) {
+	s := newSite(t, records{page: weakRecord})
+	r, err := Export(t.Context(), s.selection(s.live), filepath.Join(t.TempDir(), "x.zexp"), false)
+	if err != nil || r.Weak.Count != 1 {
 		t.Errorf("export: %+v, %v", r, err)
 	}
-}
-
-func TestWeakReferencesOutOfTheSubtreeNeedForceOrUndelete(t *testing.T) {
-	s := newSite(t, records{page: weakRecord})
-	_, err := Export(t.Context(), s.selection(s.live), filepath.Join(t.TempDir(), "x.zexp"), false)
-	s.wantRefusal(err, "zeoraid undelete")
-	_, err = Export(t.Context(), s.selection(s.live), filepath.Join(t.TempDir(), "x.zexp"), true)
-	s.check(err)
-	r, err := s.undelete(s.live)
+	r, err = s.undelete(s.live)
 	if s.wantWritten(r, err, folder, page, file); r.Weak.Count != 1 {
 		t.Errorf("reported %+v", r.Weak)
 	}
