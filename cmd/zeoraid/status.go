@@ -38,6 +38,7 @@ func (e env) status(ctx context.Context, args []string) int {
 			}
 			o.mirror(m)
 		}
+		o.paragraph("\n", describeVersions(st))
 		if led := describeLeader(st.Cluster, st.Time, admin.ClusterHost.DisplayState); led != "" {
 			o.paragraph("\n", led)
 			o.lostHosts(st)
@@ -45,7 +46,6 @@ func (e env) status(ctx context.Context, args []string) int {
 		for _, note := range st.Notes {
 			o.paragraph("\n", "note: "+note)
 		}
-		o.paragraph("\n", describeVersions(st))
 	})
 }
 
