@@ -91,18 +91,34 @@ func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
 // AskOwner waits up to 30 seconds for a sign that the server that last wrote to the archive still runs,
 // and returns [ErrForeign] if it does. It leaves the ownership unchanged.
 func (a *Archive) AskOwner(ctx context.Context) error {
+	_, err := a.askOwner(ctx)
+	return err
+}
+
+// StakeClaim is like [Archive.AskOwner], but then leaves a claim that names the silent owner's run. Until that owner
+// returns and objects, its replacement need not ask again (rule O7).
+func (privateAPI) StakeClaim(ctx context.Context, a *Archive) error {
+	owner, err := a.askOwner(ctx)
+	if owner == nil || err != nil {
+		return err
+	}
+	return a.putBytes(ctx, claimPrefix+owner.id+claimSuffix, []byte("\n"))
+}
+
+// askOwner implements AskOwner. It returns the run whose server it has asked, or nil.
+func (a *Archive) askOwner(ctx context.Context) (*run, error) {
 	sv, err := a.survey(ctx)
 	if err != nil {
-		return fmt.Errorf("read archive %s: %w", a.Name(), err)
+		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
 	}
 	owner := findOwner(sv.runs).owner
 	if owner == nil || len(sv.timelines) == 0 {
-		return nil
+		return nil, nil
 	}
 	c := a.newClaim(sv, owner)
 	c.wait = adoptionWait(c.poll)
 	defer c.Withdraw(ctx)
-	return c.Ask(ctx)
+	return owner, c.Ask(ctx)
 }
 
 // newClaim returns a claim with a random key that does not wait.

@@ -1,6 +1,7 @@
 package archive_test
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -161,4 +163,42 @@ func TestRefusedStaleReplicaIsWarnedBeforeAnAdoption(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRestoredServerAsksTheOwnerAgainUnlessItHasStayedSilent(t *testing.T) {
+	for _, owner := range []string{"is lost", "runs", "reconnects", "restarts"} {
+		t.Run(owner, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				source := archive.Source{Storage: s.db, ID: "site"}
+				old, stop := s.runReplaceable()
+				pass(time.Minute)
+				if owner != "runs" {
+					s.ok(stop())
+				}
+				err := opening.Private[*archive.Archiver]().StakeClaim(s.Context(), s.open())
+				if errors.Is(err, archive.ErrForeign) != (owner == "runs") {
+					s.Fatalf("the claim: %v", err)
+				}
+				db, err := s.restore(archive.Target{})
+				s.ok(err)
+				switch owner {
+				case "runs":
+					s.ok(stop())
+				case "reconnects": // and continues its run
+					ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+					defer cancel()
+					old.WatchClaims(ctx, source)
+				case "restarts":
+					_, stop = s.start(source)
+					s.ok(stop())
+				}
+				pass(time.Hour)
+				s.ok(s.open().Adopt(s.Context(), ""))
+				ar, _ := s.start(archive.Source{Storage: db, ID: "successor"})
+				if waits := ar.Status().Run == ""; waits != (owner != "is lost") {
+					s.Errorf("the successor waits: %t", waits)
+				}
+			})
+		})
+	}
 }

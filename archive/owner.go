@@ -78,6 +78,14 @@ func findOwner(runs []*run) (o ownership) {
 
 func (o ownership) belongsTo(id string) bool { return o.owner == nil || o.owner.Source == id }
 
+// isSilent reports whether the owner has left the claim of a restore unanswered; see StakeClaim.
+func (o ownership) isSilent() bool {
+	has := func(suffix string) bool {
+		return slices.ContainsFunc(o.claims, func(c Object) bool { return c.Key == claimPrefix+o.owner.id+suffix })
+	}
+	return has(claimSuffix) && !has(objectionSuffix)
+}
+
 func (a *Archive) ownership(ctx context.Context, runs []*run) (o ownership, err error) {
 	o = findOwner(runs)
 	if o.claims, err = a.list(ctx, claimPrefix); err == nil && o.adoption != nil && o.owner != nil {
@@ -199,8 +207,9 @@ func (s *session) askOwner(ctx context.Context, sv *survey, o ownership, current
 	if poll == 0 && o.owner.Source != "" && !s.source.pipelined { // it may be a server of release 0.4.0, which uploads
 		poll = s.claimPoll
 	}
-	// The server that has restored itself has just asked, and has not been refused before.
-	asked := o.adoption.Claimed && current && !s.refused && time.Since(o.adoption.Started).Abs() < claimedFor
+	// The restore has asked already, and its server has not been refused before.
+	justClaimed := o.adoption.Claimed && time.Since(o.adoption.Started).Abs() < claimedFor
+	asked := (justClaimed || o.isSilent()) && current && !s.refused
 	if poll <= 0 || asked {
 		return nil
 	}

@@ -178,6 +178,10 @@ func (e env) export(ctx context.Context, args []string) int {
 		return c.fail(ctx, err)
 	}
 	status := c.printReport(r, "exported to "+*path)
+	if r.Weak.Count > 0 {
+		printLine(e.stdout, "note: only ZODB 6.5.1 or later imports weak and cross-database references; "+
+			"those that lead out of the export keep their oids, which on another site belong to other objects")
+	}
 	printLine(e.stdout, "next: import the file with Import/Export in Zope's management interface, or with ZODB's importFile")
 	return status
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -118,8 +119,9 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for a, m := range asked {
 		group.Go(func() error {
+			err := opening.Private[*archive.Archiver]().StakeClaim(ctx, a)
 			// The mirror itself answers if it has completed an adoption meanwhile.
-			if err := a.AskOwner(ctx); errors.Is(err, archive.ErrForeign) && !p.owns(ctx, m, a) {
+			if errors.Is(err, archive.ErrForeign) && !p.owns(ctx, m, a) {
 				return err
 			}
 			return ctx.Err() // a full or read-only archive blocks no restore, and the mirror asks again

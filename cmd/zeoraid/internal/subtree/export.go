@@ -25,9 +25,8 @@ const (
 	exportEnd   = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
 )
 
-// Export writes the subtree to a new file, which gets the name path only when it is complete. It
-// refuses a subtree that ZODB cannot import and, unless force is set, one that includes its own
-// container or most of the rest of the database.
+// Export writes the subtree to a new file, which gets the name path only when it is complete. Unless force
+// is set, it refuses a subtree that includes its own container or most of the rest of the database.
 func Export(ctx context.Context, sel Selection, path string, force bool) (Report, error) {
 	r, err := newReader(ctx, sel)
 	if err != nil {
@@ -57,13 +56,9 @@ func Export(ctx context.Context, sel Selection, path string, force bool) (Report
 func (r *reader) survey(ctx context.Context) (objgraph.Set, error) {
 	members := objgraph.Set{}
 	return members, r.walk(ctx, r.Source, r.Before, members, []storage.OID{r.OID}, func(o object) error {
-		switch {
-		case o.Data == nil:
+		if o.Data == nil {
 			r.report.Dangling.add(o.oid, nil)
-		case o.weak:
-			return location.Refuse(`use "zeoraid undelete", which preserves such references`,
-				"ZODB cannot import its weak or cross-database reference (class %s)", pickleref.ClassName(o.Data))
-		default:
+		} else {
 			r.count(o)
 		}
 		return nil

@@ -294,11 +294,13 @@ func TestLostBlob(t *testing.T) {
 	}
 }
 
-func TestWeakReferencesNeedUndelete(t *testing.T) {
+func TestWeakReferencesAreKeptAndReported(t *testing.T) {
 	s := newSite(t, records{page: weakRecord})
-	_, err := Export(t.Context(), s.selection(s.live), filepath.Join(t.TempDir(), "x.zexp"), false)
-	s.wantRefusal(err, "zeoraid undelete")
-	r, err := s.undelete(s.live)
+	r, err := Export(t.Context(), s.selection(s.live), filepath.Join(t.TempDir(), "x.zexp"), false)
+	if err != nil || r.Weak.Count != 1 {
+		t.Errorf("export: %+v, %v", r, err)
+	}
+	r, err = s.undelete(s.live)
 	if s.wantWritten(r, err, folder, page, file); r.Weak.Count != 1 {
 		t.Errorf("reported %+v", r.Weak)
 	}
