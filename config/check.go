@@ -34,9 +34,13 @@ type Report struct {
 //
 // Check returns an [*Error] only if the file at path cannot be read.
 func Check(path string, opts Options) (*Report, error) {
-	c := checker{watch: cmp.Or(opts.Watch, readiness.NewWatch()), running: opts.Watch != nil}
+	return newLoader(opts).check(path, opts.Watch)
+}
+
+// check implements [Check]. watch is [Options.Watch].
+func (l *loader) check(path string, watch *readiness.Watch) (*Report, error) {
+	c := checker{watch: cmp.Or(watch, readiness.NewWatch()), running: watch != nil}
 	c.watch.Result = readiness.Result{Archives: make(map[string]string)}
-	l := newLoader(opts)
 	l.disks = &c.watch.Disks
 	b, root, err := l.loadFile(path)
 	if err != nil && !c.running {

@@ -102,6 +102,7 @@ func faultCases() []faultCase {
 			}},
 		{name: "import", template: atEnd, text: "%import relstorage",
 			want: one(`zeo.conf:6: %import of the unknown package "relstorage"; ` +
+				"only Python can load it, so remove the line and the package's sections (see docs/moving.md); " +
 				"valid choices: gocept.zeoraid, ZEO, ZODB, zdaemon, ZConfig.components.logger, zc.zlibstorage")},
 		{name: "section misspelled", template: atEnd, text: "<filestorge 2>\npath Data.fs\n</filestorge>",
 			want: one("zeo.conf:6: unknown section <filestorge> in the file; did you mean filestorage?")},
@@ -126,14 +127,16 @@ func faultCases() []faultCase {
 		{name: "file twice", template: atEnd, text: "<filestorage 2>\npath Data.fs\nblob-dir blobs\n</filestorage>\n" +
 			"<filestorage 3>\npath ./Data.fs\nblob-dir ./blobs\n</filestorage>", python: true,
 			want: []string{
-				"zeo.conf:11: the file " + quoted(t0("Data.fs")) + " is already used in line 7",
-				"zeo.conf:12: the blob directory " + quoted(t0("blobs")) + " is already used in line 8",
+				"zeo.conf:11: the file " + quoted(t0("Data.fs")) + " is already used in line 7; give each storage its own",
+				"zeo.conf:12: the blob directory " + quoted(t0("blobs")) + " is already used in line 8; " +
+					"a pack of one storage would delete the blobs of the other, so give each a directory of its own: " +
+					"stop the server, copy the directory with cp -a, and name the copy here and in this storage's clients with shared-blob-dir",
 			}},
 		{name: "file storage", template: atEnd, text: "<filestorage 2>\ncreate true\nquota 1GB\npack-gc 1\n</filestorage>",
 			want: []string{
 				"zeo.conf:6: <filestorage 2> needs the key path",
 				"zeo.conf:7: create: true would delete the database at each start; remove the key: a missing file is created automatically",
-				"zeo.conf:8: quota: file size limits are not supported",
+				"zeo.conf:8: quota: file size limits are not supported; remove the key",
 				`zeo.conf:9: pack-gc: "1" is not a boolean; use yes, true, on, no, false or off`,
 			}},
 		{name: "path with a comment", template: atEnd, text: "<raidstorage 2>\nstate-dir state # of the mirror\n<filestorage 3>\npath \"Data.fs\"\nblob-dir blobs #3\n</filestorage>\n</raidstorage>",
@@ -145,7 +148,7 @@ func faultCases() []faultCase {
 		{name: "blob storage", template: atEnd, text: "<blobstorage 2>\n<zeoclient>\nserver 1\n</zeoclient>\n</blobstorage>\n<blobstorage 3>\nblob-dir b\n</blobstorage>",
 			want: []string{
 				"zeo.conf:6: <blobstorage 2> needs the key blob-dir",
-				"zeo.conf:7: only a <filestorage> can be in <blobstorage 2>, not <zeoclient>",
+				"zeo.conf:7: only a <filestorage> can be in <blobstorage 2>, not <zeoclient>; remove the wrapper, and set blob-dir in the <filestorage> itself",
 				"zeo.conf:11: <blobstorage 3> needs a <filestorage> in it",
 			}},
 		{name: "compressed here", template: atEnd, text: "<zlibstorage 2>\n<filestorage>\npath Data.fs\n</filestorage>\n</zlibstorage>",

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"net/url"
 	"os"
@@ -21,8 +20,11 @@ type Setup struct {
 	// Dirs has a directory for each new backend. In a cluster, a single one applies to all hosts.
 	Dirs []string
 	// From is a ZEO server's configuration file, or empty. Its settings are kept, and each writable
-	// file storage becomes the first backend of a mirror.
+	// file storage becomes the first backend of a mirror. From can also be a data file, or, with Hosts, the
+	// file of a standalone mirror, whose backends then belong to the first host.
 	From string
+	// BlobDir is the blob directory of a data file in From. If it is empty, the database has no blobs.
+	BlobDir string
 	// Listen and Admin are the addresses for ZEO clients and of the admin API. Empty selects the
 	// address in From, or a default.
 	Listen, Admin string
@@ -51,12 +53,17 @@ type Generated struct {
 	SecretFile string
 	// LowQuorum reports that Text sets write-quorum 1, which is needed only until the backends are in sync.
 	LowQuorum bool
+	// Adopt reports that the first host has standalone mirrors, which it must hand over with "serve -adopt".
+	Adopt bool
+	// NoBlobs reports that From is a data file without a BlobDir.
+	NoBlobs bool
 }
 
 // Generate returns a commented configuration for a mirror. It writes nothing. Use [Check] to validate
 // the saved file.
 func Generate(s Setup) (*Generated, error) {
 	g := &generator{Setup: s, out: Generated{Dirs: make(map[string][]string)}, dir: filepath.Dir(absolute(s.Path)), old: &node{}}
+	g.indent = "  "
 	if root, part := buildoutPart(s.Path); part != "" && mayExist(filepath.Join(root, ".installed.cfg")) {
 		return nil, fmt.Errorf("%s is in a directory that buildout deletes; choose one outside parts", quote(s.Path))
 	}
@@ -88,23 +95,26 @@ type generator struct {
 	addresses []Address       // of the hosts
 	listeners []string        // the new addresses in <zeo> and <admin>
 	old       *node           // the source, or an empty node
-	files     map[Pos]Storage // its storages that become mirrors
+	files     map[Pos]Storage // its storages that are or become mirrors
 	// neighbors has the configuration file that uses each resource; see findNeighbors.
 	neighbors map[string]string
 	// taken has the configuration file of the server that listens at each address.
 	taken map[Address]string
 
-	text  strings.Builder
-	depth int
-	err   error
+	text   strings.Builder
+	indent string // of one level
+	depth  int
+	err    error
 }
+
+var errOneBackend = errors.New("a mirror needs two backends; give a directory on each new disk")
 
 // assignDirs makes Dirs absolute, with one entry for each new backend.
 func (g *generator) assignDirs() error {
 	existing := min(1, len(g.files))
 	switch want := len(g.Hosts) - existing; {
 	case len(g.Hosts) == 0 && len(g.Dirs)+existing < 2:
-		return errors.New("a mirror needs two backends; give a directory on each new disk")
+		return errOneBackend
 	case len(g.Hosts) == 0:
 	case len(g.Dirs) == 1:
 		g.Dirs = slices.Repeat(g.Dirs, want)
@@ -154,9 +164,11 @@ func (g *generator) findNeighbors() {
 	}
 }
 
+func stateDirName(mirror string) string { return url.PathEscape(mirror) + "-state" }
+
 // stateDir returns the state directory of a new mirror.
 func (g *generator) stateDir(name string) string {
-	base := url.PathEscape(name) + "-state"
+	base := stateDirName(name)
 	dir := filepath.Join(g.dir, base)
 	if g.neighbors["state "+dir] != "" && !mayExist(dir) && !g.embedded() {
 		dir = filepath.Join(g.dir, strings.TrimSuffix(filepath.Base(g.Path), ".conf")+"-"+base)
@@ -177,7 +189,7 @@ func (g *generator) servers() {
 	g.open("zeo", "")
 	g.comment("Where ZEO clients connect. 127.0.0.1 accepts only this machine, 0.0.0.0 all of IPv4, and [::] also IPv6.")
 	zeo := g.take("zeo", g.Listen != "")
-	if g.From == "" || g.Listen != "" {
+	if zeo.first("address").key == "" {
 		g.listener(cmp.Or(g.Listen, host+":8100"))
 	}
 	g.checkListenable(zeo, "-listen")
@@ -235,38 +247,16 @@ func (g *generator) mirror(name string, first *FileStorage) {
 		g.comment("Records which backends are in sync. It belongs on a disk without a backend, such as the system disk.")
 		g.key("state-dir", stateDir)
 	}
-	n, settings := 0, FileStorage{BlobDir: "blobs", PackGC: true, PackKeepOld: true}
+	taken := new(node)
 	if first != nil {
-		if g.out.LowQuorum = len(g.Dirs) > 1; g.out.LowQuorum {
-			g.comment("Allows commits while the new backends are filled. Remove it when the mirror is optimal.")
-			g.key("write-quorum", "1")
+		if len(g.Dirs) > 1 {
+			g.lowerQuorum()
 		}
 		g.comment("The existing database. The other backends are filled from it while clients work.")
-		g.backend(0, *first)
-		n, settings = 1, *first
+		g.backend("first", g.hostAt(0), *first)
+		taken.subs = []*node{{name: "first"}}
 	}
-	for i, dir := range g.Dirs {
-		if len(g.files) > 1 {
-			dir = filepath.Join(dir, "storage-"+url.PathEscape(name))
-		}
-		f := settings
-		f.Path = filepath.Join(dir, "Data.fs")
-		if f.BlobDir != "" {
-			f.BlobDir = filepath.Join(dir, "blobs")
-		}
-		// Its transactions could win over those of the real database. In a cluster, it may be that database.
-		if mayExist(f.Path) && (first == nil || len(g.Hosts) == 0) {
-			g.fail(fmt.Errorf("%s exists; new backends must be empty, and an existing database is taken from its server's configuration file", quote(f.Path)))
-		}
-		// Another configuration for the same database is an alternative to this one, and does not run beside it.
-		other := g.neighbors["file "+f.Path]
-		if other != "" && first != nil && other != g.neighbors["file "+absolute(first.Path)] && len(g.Hosts) == 0 {
-			g.fail(fmt.Errorf("%s is a backend of another database, in %s; give each its own directory", quote(f.Path), quote(other)))
-		}
-		f.CreateDir = g.embedded()
-		host := g.backend(n+i, f)
-		g.out.Dirs[host] = append(g.out.Dirs[host], dir)
-	}
+	g.newBackends(name, first, taken)
 	g.line("")
 	g.comment("To pack every week and keep a week of history:")
 	g.line("#pack-schedule sun 03:00 UTC")
@@ -278,16 +268,95 @@ func (g *generator) mirror(name string, first *FileStorage) {
 	g.close("raidstorage")
 }
 
-// backend writes the i-th backend, and returns its host.
-func (g *generator) backend(i int, f FileStorage) (host string) {
-	name := "disk" + strconv.Itoa(i+1)
-	if names := []string{"first", "second", "third"}; i < len(names) {
-		name = names[i]
+func (g *generator) lowerQuorum() {
+	g.out.LowQuorum = true
+	g.comment("Allows commits while the new backends are filled. Remove it when the mirror is optimal.")
+	g.key("write-quorum", "1")
+}
+
+// hostAt returns the name of the i-th host, or "" for a standalone server.
+func (g *generator) hostAt(i int) string {
+	if len(g.Hosts) == 0 {
+		return ""
 	}
+	return g.out.Hosts[i]
+}
+
+// newBackends writes a backend of the named mirror for each of Dirs. first is as for [generator.mirror], and
+// section has the existing backends.
+func (g *generator) newBackends(name string, first *FileStorage, section *node) {
+	firstHost, settings := 0, defaultFileSettings()
+	if first != nil {
+		firstHost, settings = 1, *first
+	}
+	for i, dir := range g.Dirs {
+		if len(g.files) > 1 {
+			dir = filepath.Join(dir, "storage-"+url.PathEscape(name))
+		}
+		f := fileIn(dir, settings)
+		// Its transactions could win over those of the real database. In a cluster, it may be that database.
+		if mayExist(f.Path) && (first == nil || len(g.Hosts) == 0) {
+			g.fail(fmt.Errorf("%s exists; new backends must be empty, and an existing database is named with -from", quote(f.Path)))
+		}
+		// Another configuration for the same database is an alternative to this one, and does not run beside it.
+		other := g.neighbors["file "+f.Path]
+		if other != "" && first != nil && other != g.neighbors["file "+absolute(first.Path)] && len(g.Hosts) == 0 {
+			g.fail(fmt.Errorf("%s is a backend of another database, in %s; give each its own directory", quote(f.Path), quote(other)))
+		}
+		f.CreateDir = g.embedded()
+		backend, host := backendName(firstHost+i, section.hasSection), g.hostAt(firstHost+i)
+		section.subs = append(section.subs, &node{name: backend})
+		g.backend(backend, host, f)
+		g.out.Dirs[host] = append(g.out.Dirs[host], dir)
+	}
+}
+
+func defaultFileSettings() FileStorage {
+	return FileStorage{BlobDir: "blobs", PackGC: true, PackKeepOld: true}
+}
+
+// fileSettings returns the settings that a further backend of m must share with the others.
+func (m *Mirror) fileSettings() FileStorage {
+	f := defaultFileSettings()
+	for _, v := range slices.Backward(m.Members) {
+		if own, ok := v.Kind.(*FileStorage); ok {
+			f = *own
+		}
+	}
+	f.PackGC = !slices.ContainsFunc(m.Members, func(v Storage) bool { return !collectsGarbage(v) })
+	f.PackGCSet = m.PackGCSet
+	return f
+}
+
+// fileIn returns f with its files in dir.
+func fileIn(dir string, f FileStorage) FileStorage {
+	f.Path = filepath.Join(dir, "Data.fs")
+	if f.BlobDir != "" {
+		f.BlobDir = filepath.Join(dir, "blobs")
+	}
+	return f
+}
+
+// backendName returns the name for the i-th backend, or the next one that is not taken.
+func backendName(i int, isTaken func(string) bool) string {
+	for ; ; i++ {
+		name := "disk" + strconv.Itoa(i+1)
+		if names := []string{"first", "second", "third"}; i < len(names) {
+			name = names[i]
+		}
+		if !isTaken(name) {
+			return name
+		}
+	}
+}
+
+// backend writes a file backend. keys has pairs of a further key and its value, which may be empty for none.
+func (g *generator) backend(name, host string, f FileStorage, keys ...string) {
 	g.open("filestorage", name)
-	if len(g.Hosts) > 0 {
-		host = g.out.Hosts[i]
-		g.key("host", host)
+	for pair := range slices.Chunk(append([]string{"host", host}, keys...), 2) {
+		if pair[1] != "" {
+			g.key(pair[0], pair[1])
+		}
 	}
 	g.key("path", absolute(f.Path))
 	if f.BlobDir != "" {
@@ -297,14 +366,13 @@ func (g *generator) backend(i int, f FileStorage) (host string) {
 		g.comment("The host creates the directory at its first start. Mount the disk before that.")
 		g.key("create-dir", "true")
 	}
-	options := map[string]bool{"pack-gc": f.PackGC, "pack-keep-old": f.PackKeepOld}
-	for _, key := range slices.Sorted(maps.Keys(options)) {
-		if !options[key] {
-			g.key(key, "false")
-		}
+	if !f.PackGC || f.PackGCSet {
+		g.key("pack-gc", strconv.FormatBool(f.PackGC))
+	}
+	if !f.PackKeepOld {
+		g.key("pack-keep-old", "false")
 	}
 	g.close("filestorage")
-	return host
 }
 
 func (g *generator) fail(err error) { g.err = cmp.Or(g.err, err) }
@@ -314,7 +382,7 @@ func (g *generator) line(text string) {
 		g.fail(fmt.Errorf("cannot write %s: a value must not contain a line break or end with a space", quote(text)))
 	}
 	if text != "" {
-		g.text.WriteString(strings.Repeat("  ", g.depth) + text)
+		g.text.WriteString(strings.Repeat(g.indent, g.depth) + text)
 	}
 	g.text.WriteByte('\n')
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -83,8 +84,10 @@ func (g *generator) runsBeside(c *Config) bool {
 
 // dataFiles returns the files of the existing databases, or else those of the new one.
 func (g *generator) dataFiles() (paths []string) {
-	for _, v := range g.files {
-		paths = append(paths, absolute(v.Kind.(*FileStorage).Path))
+	for _, v := range withBackends(slices.Collect(maps.Values(g.files))) {
+		if f, ok := v.Kind.(*FileStorage); ok {
+			paths = append(paths, absolute(f.Path))
+		}
 	}
 	if len(paths) == 0 {
 		for _, dir := range g.Dirs {

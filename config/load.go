@@ -87,6 +87,12 @@ func newLoader(opts Options) *loader {
 	return l
 }
 
+// withText makes l take text for the contents of the main file, and returns l.
+func (l *loader) withText(text string) *loader {
+	l.text = &text
+	return l
+}
+
 // parseFile parses the main file. complete is false if a fault has stopped the parser.
 func (l *loader) parseFile(path string) (root *node, complete bool, err error) {
 	text, err := l.read(path)

@@ -25,7 +25,7 @@ import (
 // node is a parsed section. The root node is the file itself.
 type node struct {
 	typ, name string // in lower case; name is empty for none
-	pos       Pos
+	pos, end  Pos    // of the start tag and of the end tag
 	keys      []entry
 	subs      []*node
 }
@@ -68,8 +68,8 @@ func (p *parser) top() *node { return p.stack[len(p.stack)-1] }
 
 // parse reads text, the contents of the file.
 func (p *parser) parse(text string) {
-	text = strings.TrimPrefix(text, "\ufeff")  // some editors write a byte order mark
-	if !strings.Contains(rstrip(text), "\n") { // carriage returns alone end the lines; ZConfig would see one line
+	text = strings.TrimPrefix(text, "\ufeff") // some editors write a byte order mark
+	if hasOnlyCarriageReturns(text) {         // ZConfig would see one line
 		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	}
 	if p.stop = !p.check(text); p.stop {
@@ -88,6 +88,9 @@ func (p *parser) parse(text string) {
 		p.loader.faults.add(open.pos, fmt.Sprintf("section <%s> is not closed", quoteName(open.typ)), "")
 	}
 }
+
+// hasOnlyCarriageReturns reports whether carriage returns alone end the lines of text.
+func hasOnlyCarriageReturns(text string) bool { return !strings.Contains(rstrip(text), "\n") }
 
 // check reports whether text is valid UTF-8, and records a fault if not.
 func (p *parser) check(text string) bool {
@@ -138,7 +141,7 @@ func (p *parser) startSection(header string) {
 		p.stop = true
 		return
 	}
-	n := &node{typ: lower(typ), name: lower(name), pos: p.pos()}
+	n := &node{typ: lower(typ), name: lower(name), pos: p.pos(), end: p.pos()}
 	if n.typ != "" {
 		p.top().subs = append(p.top().subs, n)
 	}
@@ -155,6 +158,7 @@ func (p *parser) endSection(typ string) {
 	}
 	open := p.top()
 	if open.typ == typ || open.typ == "" {
+		open.end = p.pos()
 		p.stack = p.stack[:len(p.stack)-1]
 		return
 	}
@@ -263,7 +267,8 @@ func (p *parser) importPackage(arg string) {
 	if slices.Contains(known, name) || name == "tempstorage" { // never suggested: it does not keep data
 		return
 	}
-	p.loader.faults.unknown(p.pos(), fmt.Sprintf("%%import of the unknown package %s", quote(name)), name, known)
+	const advice = "only Python can load it, so remove the line and the package's sections (see docs/moving.md)"
+	p.loader.faults.unknown(p.pos(), fmt.Sprintf("%%import of the unknown package %s; %s", quote(name), advice), name, known)
 }
 
 // cutName splits s at the first space or parenthesis, which is where ZConfig ends the name of a
@@ -308,6 +313,7 @@ const (
 type loader struct {
 	getenv   func(string) (string, bool)
 	host     string            // Options.Host
+	text     *string           // if not nil, it replaces the contents of the main file
 	dir      string            // the value of dirVariable
 	defines  map[string]string // by name in lower case
 	secrets  map[string]bool   // the defines whose values come from the environment
@@ -400,6 +406,9 @@ func (l *loader) read(path string) (_ string, err error) {
 	defer func() { l.denied = l.denied || errors.Is(err, os.ErrPermission) }()
 	if l.files++; l.files > maxFiles {
 		return "", fmt.Errorf("more than %d files", maxFiles)
+	}
+	if l.files == 1 && l.text != nil {
+		return *l.text, nil
 	}
 	info, err := os.Stat(path)
 	if err != nil {

@@ -133,7 +133,7 @@ func addCertificates(pool *x509.CertPool, file string) error {
 			pool.AddCert(c)
 			found = true
 		case "X509 CRL": // ignoring the list would accept revoked certificates
-			return errors.New("revocation lists are not supported")
+			return errors.New("revocation lists are not supported; remove the list, and name only the certificates that are still valid")
 		}
 	}
 	if !found {

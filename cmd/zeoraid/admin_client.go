@@ -40,8 +40,14 @@ type adminFlags struct {
 	settings *adminSettings // see configured
 }
 
-// registerServer registers the flags that locate the server, without -mirror.
+// registerServer registers the flags that locate the server and -json, without -mirror.
 func (f *adminFlags) registerServer(set *flag.FlagSet) {
+	f.registerConnection(set)
+	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
+}
+
+// registerConnection registers the flags that locate the server.
+func (f *adminFlags) registerConnection(set *flag.FlagSet) {
 	f.adminDefaults = adminDefaults{set: set, defaultURL: admin.DefaultURL, service: serviceSocket}
 	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT, a Unix socket path or a URL.\n"+
 		"$"+adminEnvVar+" overrides the default. If the default address refuses the connection,\n"+
@@ -55,7 +61,6 @@ func (f *adminFlags) registerServer(set *flag.FlagSet) {
 		return err
 	})
 	sslFlags(set, &f.ssl)
-	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
 	set.DurationVar(&f.timeout, "timeout", defaultTimeout, "maximum time without a response from the server")
 }
 

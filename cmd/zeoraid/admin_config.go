@@ -34,9 +34,11 @@ func defaultSiteConfig() siteConfig {
 	if path, ok := os.LookupEnv(configEnvVar); ok {
 		return siteConfig{named: path}
 	}
-	// The Debian package, the image with ZEORAID_HOSTS, and the image or the chart.
-	return siteConfig{packaged: []string{"/etc/zeoraid/zeoraid.conf", "/app/var/cluster.conf", "/app/etc/zeo.conf"}}
+	return siteConfig{packaged: append([]string{"/etc/zeoraid/zeoraid.conf"}, containerConfigs()...)}
 }
+
+// containerConfigs returns the file of the image with ZEORAID_HOSTS, and that of the image or the chart.
+func containerConfigs() []string { return []string{"/app/var/cluster.conf", "/app/etc/zeo.conf"} }
 
 func (s siteConfig) path() string {
 	for _, path := range s.packaged {

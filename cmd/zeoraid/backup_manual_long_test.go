@@ -23,7 +23,7 @@ func TestBackupManual(t *testing.T) {
 	}
 	program, dir := executable(t), t.TempDir()
 	site := exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir}}
-	section := site.local(manual.Find(t, "backup.md", "<backup offsite>").Text)
+	section := "<backup offsite>\nurl " + dir + "/site\nkey-file " + dir + "/backup.key\n</backup>"
 	conf := filepath.Join(dir, "zeoraid.conf")
 	configure := func(backup string) {
 		text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage a>\npath " + dir + "/a.fs\nblob-dir " + dir + "/a\n</filestorage>\n" + backup + "\n</raidstorage>\n"
@@ -61,8 +61,9 @@ func TestBackupManual(t *testing.T) {
 	expect(exitClean, "optimal", "zeoraid status -admin", s.admin)
 	expect(exitUnknown, "no backup", "zeoraid backup status", "-admin", s.admin)
 
-	site.follow(manual.Find(t, "backup.md", "mkdir -p /mnt/backup/site"))
+	site.with("-name offsite", "-name offsite -admin "+s.admin+" -config "+conf).follow(manual.Find(t, "backup.md", "zeoraid add backup"))
 	expect(exitFindings, "already exists", "zeoraid backup init", dir+"/site")
+	stop(syscall.SIGTERM)
 	// The right key replaces a wrong one without a reload.
 	rename := func(from, to string) {
 		if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
@@ -71,9 +72,8 @@ func TestBackupManual(t *testing.T) {
 	}
 	rename("backup.key", "right.key")
 	expect(exitClean, "generated the key", "zeoraid backup init", dir+"/other", "-key-file", dir+"/backup.key")
-	configure(section)
+	stop = serve()
 	running := site.with("-config /etc/zeoraid/zeoraid.conf", "-admin "+s.admin) // the port is not in the file
-	running.follow(manual.Find(t, "backup.md", "zeoraid reload"))
 	awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return strings.Contains(b.Reason, "wrong key") })
 	rename("right.key", "backup.key")
 	archived(tids[0])

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ func (e env) check(ctx context.Context, args []string) int {
 		"To check a database instead, use \"zeoraid verify\" or \"zeoraid fs check\".\n"+
 		"Exit status: 0 valid, 1 warnings with -strict, 2 errors, 3 unreadable file or usage error.")
 	var path string
-	set.StringVar(&path, "config", "", "configuration `FILE` to validate")
+	set.StringVar(&path, "config", "", "configuration `FILE` to validate; by default $"+configEnvVar)
 	set.StringVar(&path, "C", "", "configuration `FILE`; same as -config")
 	host := set.String("host", "", "`NAME` of this host in the <cluster>, as for serve")
 	strict := set.Bool("strict", false, "exit with 1 if there are warnings")
@@ -33,6 +34,7 @@ func (e env) check(ctx context.Context, args []string) int {
 	if !ok {
 		return status
 	}
+	path = cmp.Or(path, e.site.named)
 	if path == "" || len(rest) > 0 {
 		return usageError(set, "name a configuration file with -config; for a Data.fs, run: zeoraid fs check FILE")
 	}

@@ -57,6 +57,8 @@ func manPage(version string) []byte {
 	p.text("COMMAND [flags] ...")
 	p.request("SH", "DESCRIPTION")
 	p.text(manAbout)
+	p.request("SH", "CONNECTION FLAGS")
+	p.flags(connectionFlags())
 	p.request("SH", "COMMANDS")
 	p.commands(helpOf().commands)
 	p.request("SH", "SEE ALSO")
@@ -113,14 +115,23 @@ func (p *manWriter) commands(commands []subcommand, before ...string) {
 		}
 		p.request("SS", strings.TrimSpace("zeoraid "+strings.Join(words, " ")+" [flags] "+s.args))
 		p.text(s.about)
-		s.set.VisitAll(func(f *flag.Flag) {
-			kind, usage := flag.UnquoteUsage(f)
-			p.request("TP")
-			p.request("B", strings.TrimSpace("-"+f.Name+" "+kind))
-			if f.DefValue != "" && f.DefValue != "false" && f.DefValue != "0" && f.DefValue != "0s" {
-				usage += fmt.Sprintf(" (default %s)", f.DefValue)
-			}
-			p.text(usage)
-		})
+		own, connection := ownFlags(s.set)
+		p.flags(own)
+		if connection != "" {
+			p.request("PP")
+			p.text("It also takes the CONNECTION FLAGS.")
+		}
 	}
+}
+
+func (p *manWriter) flags(set *flag.FlagSet) {
+	set.VisitAll(func(f *flag.Flag) {
+		kind, usage := flag.UnquoteUsage(f)
+		p.request("TP")
+		p.request("B", strings.TrimSpace("-"+f.Name+" "+kind))
+		if f.DefValue != "" && f.DefValue != "false" && f.DefValue != "0" && f.DefValue != "0s" {
+			usage += fmt.Sprintf(" (default %s)", f.DefValue)
+		}
+		p.text(usage)
+	})
 }

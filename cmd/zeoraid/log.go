@@ -29,11 +29,15 @@ type logQuery struct {
 func (e env) log(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid log", "SOURCE [TID]", "Lists transactions, oldest first, with their id, local time, user, number of records and\n"+
 		"description. Zope puts the path of the request in the description. SOURCE is one of:\n\n"+locationHelp+"\n"+
-		configHelp+"TID selects one transaction. To see what it deleted, run:\n\n"+
+		configHelp+variableHelp+"TID selects one transaction. To see what it deleted, run:\n\n"+
 		"  zeoraid log SOURCE -unlinked TID\n\n"+
 		"Exit status: 0 success, even if nothing matches, 3 failure.")
 	q := logQuery{since: location.Moment{Before: true}}
 	source := e.newSourceFlags(set, locationFlags(set))
+	source.isOperand = func(arg string) bool {
+		_, err := parseFullTID(arg)
+		return err == nil
+	}
 	var tid string
 	set.Func("since", "list the transactions from `TIME` on, such as\n"+pointintime.Syntax, e.momentFlag(&q.since))
 	set.Func("until", "list the transactions up to `TIME`", func(text string) (err error) {

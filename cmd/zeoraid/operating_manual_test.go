@@ -266,10 +266,9 @@ func TestOperatingManualChangesBackends(t *testing.T) {
 	e.follow(manual.Find(t, "operating.md", "zeoraid reload -dry-run"), exitClean)
 	e.follow(manual.Find(t, "operating.md", "Apply the change > zeoraid reload"), exitClean)
 
-	e.follow(manual.Find(t, "operating.md", "install -d"), exitClean)
-	third := e.add(manual.Find(t, "operating.md", "Add a backend > <filestorage third>"))
+	before := readText(t, e.conf)
 	e.follow(manual.Find(t, "operating.md", "zeoraid recover -wait third"), exitClean)
-	e.edit(third, "")
+	writeText(t, e.conf, before)
 	e.follow(manual.Find(t, "operating.md", "Remove a backend > zeoraid reload"), exitClean)
 	runExpecting(t, exitClean, ": clean", "fs", "check", e.disk(3)+"/Data.fs")
 	e.publish("without the third")
@@ -326,11 +325,11 @@ func TestOperatingManualSecuresTheAdminAPI(t *testing.T) {
 
 func TestOperatingManualAddsAndRemovesADatabase(t *testing.T) {
 	e := newExampleServer(t)
-	must(t, os.Mkdir(e.disk(1)+"/shop", 0o700), os.Mkdir(e.disk(2)+"/shop", 0o700))
-	shop := e.localize(manual.Find(t, "operating.md", "<raidstorage shop>").Text)
-	e.edit("<zeo>", shop+"<zeo>")
-	e.follow(manual.Find(t, "operating.md", "Add or remove a database > zeoraid reload"), exitClean)
+	before := readText(t, e.conf)
+	e.follow(manual.Find(t, "operating.md", "zeoraid add database"), exitClean)
+	shown := e.localize(manual.Find(t, "operating.md", "<raidstorage shop>").Text)
+	must(t, manual.Match(shown, strings.TrimPrefix(readText(t, e.conf), before)))
 	e.do("verify", "-mirror", "shop")
-	e.edit(shop, "")
+	writeText(t, e.conf, before)
 	e.do("reload")
 }

@@ -32,7 +32,8 @@ func TestPackingManual(t *testing.T) {
 func TestPackingManualIgnoresABrokenBackup(t *testing.T) {
 	e := newExampleServer(t)
 	e.edit("</raidstorage>", "<backup offsite>\nurl "+e.root+"/mnt/backup\n</backup>\n</raidstorage>") // no archive is there
-	e.do("reload")
+	e.stop()
+	e.start()
 	e.follow(manual.Find(t, "packing.md", "-ignore-backup"), exitClean)
 	if strings.Contains(readText(t, e.disk(1)+"/Data.fs"), "draft") {
 		t.Error("the old revisions are still there")

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"os"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
@@ -11,16 +10,14 @@ import (
 
 func TestRolesManual(t *testing.T) {
 	e := newExampleServer(t)
-	must(t, os.MkdirAll(e.disk(3), 0o700), os.MkdirAll(e.disk(4), 0o700))
-	async := e.add(manual.Find(t, "operating.md", "role async"))
-	e.do("reload")
+	before := readText(t, e.conf)
+	e.follow(manual.Find(t, "operating.md", "-role async"), exitClean)
 	e.watch(manual.Find(t, "operating.md", "Add an asynchronous backend > zeoraid status"), exitClean)
 	e.follow(manual.Find(t, "operating.md", "zeoraid promote third"), exitClean)
 	e.follow(manual.Find(t, "operating.md", "zeoraid demote third"), exitClean)
 
-	e.edit(async, "")
+	writeText(t, e.conf, before)
 	e.do("reload")
-	e.add(manual.Find(t, "operating.md", "role spare"))
-	e.do("reload")
+	e.follow(manual.Find(t, "operating.md", "-role spare"), exitClean)
 	e.watch(manual.Find(t, "operating.md", "Add a spare > zeoraid status"), exitClean)
 }

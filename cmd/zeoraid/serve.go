@@ -35,6 +35,7 @@ type serveFlags struct {
 	grace                                time.Duration
 	host                                 string
 	adopt, refound, yes                  bool
+	runzeo                               runzeoFlags
 	given                                []string // the flags that were set explicitly
 }
 
@@ -60,6 +61,7 @@ func (f *serveFlags) register(set *flag.FlagSet) {
 		"without it")
 	set.DurationVar(&f.grace, "grace", defaultGrace, "time allowed at shutdown for voted transactions to finish")
 	registerYes(set, &f.yes)
+	f.runzeo.register(set)
 }
 
 func (e env) serve(ctx context.Context, args []string) int {
@@ -168,6 +170,9 @@ func (f serveFlags) load(loadFile func() (*config.Config, error)) (*config.Confi
 	if control == adminDisabled {
 		control = ""
 	}
+	if len(f.runzeo.files) > 0 && (f.config != "" || slices.Contains(f.given, "data") || slices.Contains(f.given, "storage")) {
+		return nil, errors.New("-f cannot be combined with -config, -data or -storage; list all storages in a configuration file")
+	}
 	if f.config == "" {
 		if cfg, err = config.Default(f.data, f.listen, control, f.storage); err != nil {
 			return nil, err
@@ -202,7 +207,7 @@ func (f serveFlags) load(loadFile func() (*config.Config, error)) (*config.Confi
 	if f.refound && (cfg.Cluster == nil || !cfg.Cluster.Embedded()) {
 		return nil, errors.New("-refound requires an embedded etcd: a <cluster> with secret-file and without the key etcd")
 	}
-	return cfg, f.applyForce(cfg)
+	return cfg, errors.Join(f.runzeo.apply(cfg), f.applyForce(cfg))
 }
 
 func parseAdminFlag(s string) (*config.Address, error) {

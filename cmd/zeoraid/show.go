@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/show"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -23,7 +24,7 @@ import (
 
 const showHelp = "Prints objects, or their changes, as one line of JSON each. It needs neither Python nor the\n" +
 	"application's code. The output can include passwords. SOURCE is one of:\n\n" + locationHelp + "\n" +
-	configHelp +
+	configHelp + variableHelp +
 	"OID is hexadecimal, such as 0x1f3a, or the path of a blob's file; the default is the root\n" +
 	"object. PATH follows attributes and keys from the root or from an oid, and may be the path of\n" +
 	"a URL in Zope. To see who changed a page's title, or who deleted the page, run:\n\n" +
@@ -49,6 +50,7 @@ func (e env) show(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid show", "SOURCE [OID|PATH]", showHelp)
 	c := &showCommand{env: e, before: location.Moment{Before: true}, progress: e.newProgress("show", false)}
 	source := e.newSourceFlags(set, locationFlags(set))
+	source.isOperand = namesObject
 	c.defineFlags(set)
 	asJSON := set.Bool("json", false, "print a failure as JSON too")
 	rest, status, ok := source.parse(args, 1, 2)
@@ -87,6 +89,15 @@ func (e env) show(ctx context.Context, args []string) int {
 		return exitFindings
 	}
 	return exitClean
+}
+
+// namesObject reports whether arg is an OID or a PATH, and not a source, which may be mistyped.
+func namesObject(arg string) bool {
+	if _, err := storage.ParseOID(arg); err == nil && len(arg) == 16 || strings.HasSuffix(arg, ".blob") {
+		return true
+	}
+	l, err := location.Parse(arg, location.Options{})
+	return arg == "/" || err == nil && l.Kind == location.File && !osfile.MayExist(arg) && !strings.HasSuffix(arg, ".fs")
 }
 
 func (c *showCommand) defineFlags(set *flag.FlagSet) {

@@ -24,13 +24,18 @@ import (
 // configHelp follows locationHelp in a command with [sourceFlags].
 const configHelp = "With -config, omit SOURCE: it is the mirror of that running server.\n"
 
-// sourceFlags name the database that is the first argument of a command. Only -config replaces that argument. The
-// environment and the packaged file do not, because a forgotten argument would then change the meaning of the others.
+// variableHelp follows configHelp in a command that sets isOperand.
+const variableHelp = "Without SOURCE, $" + configEnvVar + " is the default of -config.\n"
+
+// sourceFlags name the database that is the first argument of a command. -config replaces that argument. The
+// environment does so only with isOperand, because a forgotten argument could change the meaning of the others.
 type sourceFlags struct {
 	env            env
 	set            *flag.FlagSet
 	opts           *location.Options
 	config, mirror string
+	// isOperand is set by a command that only reads. It reports whether a lone argument is the one after the source.
+	isOperand func(string) bool
 }
 
 // newSourceFlags registers -config and -mirror. opts holds the other flags of the source.
@@ -45,6 +50,9 @@ func (e env) newSourceFlags(set *flag.FlagSet, opts *location.Options) *sourceFl
 // parse is [env.parseMixed]. The counts and rest include the source, which is "" with -config.
 func (f *sourceFlags) parse(args []string, least, most int) (rest []string, status int, ok bool) {
 	rest, status, ok = f.env.parseMixed(f.set, args, 0, most)
+	if f.isOperand != nil && (len(rest) == 0 || len(rest) == 1 && f.isOperand(rest[0])) {
+		f.config = cmp.Or(f.config, f.env.site.named)
+	}
 	switch {
 	case !ok:
 		return nil, status, false

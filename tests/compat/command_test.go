@@ -100,6 +100,10 @@ func TestFlags(t *testing.T) {
 		if found {
 			return
 		}
+		if strings.Contains(usage, "zeoraid help connection") {
+			_, shared := run("help", "connection")
+			usage += shared
+		}
 		verb := strings.Join(command, " ")
 		now = append(now, verb)
 		for _, m := range regexp.MustCompile(`(?m)^  (-\w)\t`).FindAllStringSubmatch(usage, -1) { // described on the same line

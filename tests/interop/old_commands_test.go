@@ -171,7 +171,7 @@ func TestCommandsWorkOnAPython2Site(t *testing.T) {
 	})
 	t.Run("no command is missing", func(t *testing.T) {
 		known := strings.Fields("serve proxy bench" + // run above
-			" certificate disconnect switchover forget version completion man") // these use no record and no ZEO client
+			" add certificate disconnect switchover forget version completion man") // these use no record and no ZEO client
 		for _, c := range slices.Concat(python2ClientCommands(), python2AdminCommands()) {
 			known = append(known, strings.Fields(c.line)[0])
 		}

@@ -19,6 +19,9 @@ func privateMethods() map[string]string {
 		"zeoserver.New":          "the current temporary directories",
 
 		// What the server and the commands need to know about a configuration.
+		"config.Add":             "the lines that zeoraid add inserts, which need the parser's positions",
+		"config.CheckAddresses":  "whether the server could listen, without listening",
+		"config.CheckText":       "checks an edit before it is saved",
 		"config.CheckStateOwner": "whether a state directory belongs to another server",
 		"config.DescribeFiles":   "the certificates and programs in use, for the continuous checks",
 		"config.HasRenamed":      "whether a stored decision names a mirror by its former name",

@@ -84,7 +84,7 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func
 
 // adminConfig returns the part of the admin API's configuration that refers to the service.
 func (s *service) adminConfig(apply applyFunc) admin.Config {
-	r := &reloader{load: s.Load, logger: s.logger, systemd: s.systemd, apply: apply, slot: make(chan struct{}, 1)}
+	r := &reloader{load: s.Load, applied: s.applied, logger: s.logger, systemd: s.systemd, apply: apply, slot: make(chan struct{}, 1)}
 	cfg := admin.Config{
 		Mirrors:    s.opened.Mirrors,
 		Monitors:   s.opened.Monitors,
@@ -175,6 +175,7 @@ type applyFunc func(ctx context.Context, file *config.Config, dryRun bool) ([]st
 // reloader applies an edited configuration file to the open mirrors.
 type reloader struct {
 	load    func() (*config.Config, error)
+	applied func() *config.Config
 	logger  *slog.Logger
 	systemd systemd
 	apply   applyFunc
@@ -205,7 +206,10 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 		defer r.systemd.reloading()()
 		logWarnings(r.logger, cfg)
 	}
-	lines, err := r.apply(ctx, cfg, dryRun)
+	var lines []string
+	if err = checkNewArchives(ctx, r.applied(), cfg); err == nil {
+		lines, err = r.apply(ctx, cfg, dryRun)
+	}
 	if err != nil {
 		r.logger.Warn("reload refused", "dry_run", dryRun, "difference", strings.Join(lines, "; "), "err", err)
 	}

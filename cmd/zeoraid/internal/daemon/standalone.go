@@ -168,8 +168,7 @@ func storedRecord(ctx context.Context, cfg *config.Config, mirror string, read b
 // such as a site's old server, often has a backend's file open too. Opening the mirror first would
 // degrade that backend while it is still being written, only to exit afterwards.
 func (d *daemon) checkAddressesFree(ctx context.Context) error {
-	listeners, err := d.Started.Server.Listen(ctx)
-	return errors.Join(err, closeListeners(listeners)) // clients must not queue during startup
+	return opening.Private[*config.Opened]().CheckAddresses(ctx, d.Started.Server)
 }
 
 // standaloneAdmin creates the admin API and its listener. Both are nil if the API is disabled.

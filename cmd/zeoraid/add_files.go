@@ -1,0 +1,175 @@
+package main
+
+// This file creates the directories, the key and the archive of "zeoraid add". Each step accepts what a killed
+// command has left of it.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+)
+
+// fileOwner is the owner of the server's files.
+type fileOwner struct{ uid, gid int }
+
+func (c *addCommand) prepare(ctx context.Context) error {
+	uid, gid, err := daemon.Owner(c.cfg)
+	if err != nil {
+		return err
+	}
+	if euid := os.Geteuid(); euid != 0 && uid != 0 && euid != uid {
+		return fmt.Errorf("the server's files belong to user %d; run this command as that user, or as root", uid)
+	}
+	o := fileOwner{uid, gid}
+	if c.Kind == opening.AddBackup {
+		return c.prepareArchive(ctx, o)
+	}
+	dirs := c.Dirs
+	if c.Kind == opening.AddDatabase { // the server may be unable to write its parent
+		dirs = append(slices.Clone(dirs), c.mirror().StateDir)
+	}
+	for _, dir := range dirs {
+		if err := c.prepareDir(dir, o); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepareDir creates dir, unless that is "". It also gives the server an empty directory of root, such as a new disk.
+func (c *addCommand) prepareDir(dir string, o fileOwner) error {
+	if dir == "" {
+		return nil
+	}
+	old := len(c.created.Created)
+	if err := c.created.mkdir(dir, []string{dir}); err != nil {
+		return err
+	}
+	created := c.created.Created[old:]
+	entries, err := os.ReadDir(dir)
+	owned := slices.Clone(created)
+	if !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !portablefs.IsSystemEntry(e.Name()) }) {
+		owned = append(owned, dir)
+	}
+	for _, path := range owned {
+		err = errors.Join(err, o.take(path, false))
+	}
+	for _, path := range created {
+		printLine(c.stdout, "created %s", path)
+	}
+	return err
+}
+
+// take gives o a directory if it belongs to root, and with contents also root's files in it.
+func (o fileOwner) take(dir string, contents bool) error {
+	if os.Geteuid() != 0 || o.uid == 0 {
+		return nil
+	}
+	root, err := os.OpenRoot(dir) // no link that the server's user may have put there leads out of it
+	if err != nil {
+		return err
+	}
+	defer root.Close() // nothing was written through it
+	return fs.WalkDir(root.FS(), ".", func(path string, e fs.DirEntry, err error) error {
+		if path != "." && (!contents || portablefs.IsSystemEntry(e.Name())) {
+			if e.IsDir() {
+				return fs.SkipDir
+			}
+			return nil
+		}
+		info, statErr := root.Lstat(path)
+		if err != nil || statErr != nil || info.Sys().(*syscall.Stat_t).Uid != 0 {
+			return errors.Join(err, statErr)
+		}
+		if err := root.Lchown(path, o.uid, o.gid); !osfile.IsDenied(err) { // a share may fake its owners
+			return err
+		}
+		return nil
+	})
+}
+
+// prepareArchive creates the archive, or accepts one that no mirror has used or that awaits an adoption.
+func (c *addCommand) prepareArchive(ctx context.Context, o fileOwner) error {
+	backups := c.mirror().Backups
+	f := archiveFlags{backup: backups[slices.IndexFunc(backups, func(v config.Backup) bool { return v.Name == c.Name })]}
+	dir, _ := archiveurl.Dir(f.backup.URL) // Load has checked it
+	store, err := f.backup.Store()
+	if err == nil {
+		_, err = archive.Open(ctx, store, archive.Options{})
+	}
+	if errors.Is(err, archive.ErrNotArchive) { // an existing archive gets no new key, which would not open it
+		if err := c.createArchive(ctx, &f, dir, o); err != nil {
+			return err
+		}
+	}
+	a, err := f.open(ctx, archive.Open)
+	if err != nil {
+		return fmt.Errorf("%s: %w", f.backup.URL, err)
+	}
+	switch owner, err := a.Ownership(ctx); {
+	case err != nil:
+		return err
+	case owner.ID != "" && !owner.Adopted:
+		adopt := cmdline.Build(append([]string{"backup", "adopt"}, cmdline.ArchiveArgs(f.backup.URL, c.KeyFile)...)...)
+		return fmt.Errorf("%s holds the backup of a mirror on host %q; choose an empty place, or, if no server writes there any more, first run: %s",
+			a.Name(), owner.Host, adopt)
+	case owner.ID == "" && dir != "":
+		return o.take(dir, true)
+	}
+	return nil
+}
+
+func (c *addCommand) createArchive(ctx context.Context, f *archiveFlags, dir string, o fileOwner) error {
+	if err := c.prepareDir(dir, o); err != nil {
+		return err
+	}
+	if _, err := os.Lstat(c.KeyFile); c.KeyFile != "" && errors.Is(err, fs.ErrNotExist) {
+		if err := c.createKey(o); err != nil {
+			return fmt.Errorf("create key file: %w", err)
+		}
+	}
+	a, err := f.open(ctx, archive.Init)
+	if err == nil {
+		printLine(c.stdout, "created archive %s", a.Name())
+	}
+	return err
+}
+
+// createKey writes a new key, which appears complete and with its owner, and never replaces a file.
+func (c *addCommand) createKey(o fileOwner) error {
+	key, _, err := archive.GenerateKey()
+	if err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(c.KeyFile), ".new-key-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	if _, err = f.Write(key); err == nil && os.Geteuid() == 0 {
+		err = f.Chown(o.uid, o.gid)
+	}
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	// First, so that no kill leaves a key without this notice.
+	printLine(c.stderr, "generated the key %s; keep a copy on another machine, because nothing can be restored without it", c.KeyFile)
+	if err := os.Link(f.Name(), c.KeyFile); err != nil {
+		return err
+	}
+	return osfile.SyncParent(c.KeyFile)
+}
