@@ -19,8 +19,6 @@ type runzeoFlags struct {
 	files   []string
 	timeout time.Duration
 	pidFile string
-	// instancePIDFile applies if no pid file is named. It is determined once, because a reload must not change it.
-	instancePIDFile string
 }
 
 func (f *runzeoFlags) register(set *flag.FlagSet) {
@@ -50,11 +48,6 @@ func (f *runzeoFlags) register(set *flag.FlagSet) {
 		kind, _ := flag.UnquoteUsage(set.Lookup(short))
 		set.Var(set.Lookup(short).Value, long, "`"+kind+"`; same as -"+short)
 	}
-	if home := os.Getenv("INSTANCE_HOME"); home != "" {
-		if _, err := os.Stat(filepath.Join(home, "var")); err == nil {
-			f.instancePIDFile = filepath.Join(home, "var", "ZEO.pid")
-		}
-	}
 }
 
 func (f runzeoFlags) apply(cfg *config.Config) error {
@@ -81,8 +74,8 @@ func (f runzeoFlags) apply(cfg *config.Config) error {
 	}
 	if f.pidFile != "" {
 		s.PIDFile = f.pidFile
-	} else if s.PIDFile == "" && !s.ReadOnly {
-		s.PIDFile = f.instancePIDFile
+	} else if home := os.Getenv("INSTANCE_HOME"); home != "" && s.PIDFile == "" && !s.ReadOnly {
+		s.PIDFile = filepath.Join(home, "var", "ZEO.pid") // not examined here, because its disk may hang
 	}
 	return nil
 }
