@@ -159,7 +159,7 @@ func createIn(dir, pattern string) (tempFile, error) {
 }
 
 func createInExisting(dir, pattern string) (tempFile, error) {
-	f, err := portablefs.CreateTemp(dir, pattern)
+	f, err := createTemp(dir, pattern)
 	if err != nil {
 		return tempFile{}, err
 	}
