@@ -1,6 +1,7 @@
 package zeoserver_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -111,6 +112,34 @@ func TestBlobWhoseFileFailsToCloseIsNotCommitted(t *testing.T) {
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
 		t.Errorf("the temporary directory has %v, %v", files, err)
+	}
+}
+
+// The sums are those of the bytes that have arrived, so they show what happens to the temporary file.
+func TestUploadThatDecaysBeforeItsVoteIsNotServed(t *testing.T) {
+	t.Parallel()
+	dir, temp := t.TempDir(), t.TempDir()
+	file, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := serve(t, zeoserver.Config{TempDir: temp, Storages: map[string]storage.Storage{"1": file}}).connect(t)
+	c.tpcBegin(1)
+	c.storeBlob(1, 1, 0, "record", []byte("good"))
+	c.must("ping")
+	uploads, _ := filepath.Glob(filepath.Join(temp, "*"))
+	if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"), 0o600) != nil {
+		t.Fatalf("cannot damage the upload among %q", uploads)
+	}
+	large := bytes.Repeat([]byte("several chunks"), 100_000)
+	c.storeBlob(1, 2, 0, "record", large)
+	c.must("vote", number(1))
+	serial, _ := c.must("tpc_finish", number(1)).TID()
+	if _, refused := c.call("sendBlob", oid(1), tid(serial)); refused == nil {
+		t.Error("the damaged blob was sent")
+	}
+	if !bytes.Equal(c.loadBlob(2, serial), large) {
+		t.Error("the intact blob differs")
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -44,9 +45,10 @@ type opLog struct {
 	charged      int64 // bytes charged to budget
 	used         int64 // bytes in memory
 	temp         tempDirs
-	keepBlobs    bool     // another vote may need the blob files
-	ops          []op     // the operations in memory, which come first
-	blobs        []string // paths of the blob files, which the log owns
+	keepBlobs    bool            // another vote may need the blob files
+	ops          []op            // the operations in memory, which come first
+	blobs        []string        // paths of the blob files, which the log owns
+	blobSums     []*blobdir.Sums // for each of blobs; nil for a file that the client has written itself
 	prestaged    prestagedBlobs
 	newestSerial storage.TID // of all operations
 
@@ -92,8 +94,9 @@ func (l *opLog) reserve(n int64) bool {
 }
 
 // addBlob is like add for a record with a blob. The log takes ownership of the file at path.
-func (l *opLog) addBlob(o op, data []byte, path string) error {
+func (l *opLog) addBlob(o op, data []byte, path string, sums *blobdir.Sums) error {
 	l.blobs = append(l.blobs, path)
+	l.blobSums = append(l.blobSums, sums)
 	o.kind, o.blob = opBlob, uint32(len(l.blobs))
 	return l.add(o, data)
 }

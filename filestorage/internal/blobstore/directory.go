@@ -320,9 +320,8 @@ func (d *directory) makeOIDDirs(ctx context.Context, deferred bool, oids ...stor
 		if err != nil {
 			return err
 		}
-		for !deferred && dir != "." {
-			dir = filepath.Dir(dir)
-			if parent := filepath.Join(d.path, dir); !d.syncedParents[parent] { // only the holder of mkdirLock writes it
+		for _, parent := range d.levels(oid) {
+			if !deferred && !d.syncedParents[parent] { // only the holder of mkdirLock writes it
 				unsynced[parent] = true
 			}
 		}
@@ -358,12 +357,28 @@ func (d *directory) mkdirAnnounced(path string) error {
 func (d *directory) isDurable(oid storage.OID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for dir := d.oidDir(oid); dir != "."; dir = filepath.Dir(dir) {
-		if path := filepath.Join(d.path, dir); d.creating[path] || !d.syncedParents[filepath.Dir(path)] {
+	for path, parent := range d.levels(oid) {
+		if d.creating[path] || !d.syncedParents[parent] {
 			return false
 		}
 	}
 	return true
+}
+
+// levels yields the path of oid's directory and those above it within the blob directory, each with that of its parent.
+func (d *directory) levels(oid storage.OID) iter.Seq2[string, string] {
+	return func(yield func(path, parent string) bool) {
+		dir := d.oidDir(oid)
+		path := filepath.Join(d.path, dir)
+		for range strings.Count(dir, string(filepath.Separator)) {
+			parent := path[:strings.LastIndexByte(path, filepath.Separator)] // filepath.Dir would clean it again
+			if !yield(path, parent) {
+				return
+			}
+			path = parent
+		}
+		yield(path, d.path)
+	}
 }
 
 // syncParent fsyncs the directory at path and updates syncedParents. The caller holds mkdirLock.

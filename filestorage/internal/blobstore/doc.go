@@ -7,8 +7,8 @@
 //     fsync to a goroutine, for which the next step waits. [Store.Take] does this ahead of the
 //     transaction, for all its blobs concurrently.
 //  2. The vote, which knows the tid, calls [Store.Install] before it writes the transaction. That renames
-//     the file to its final name. [Store.SyncInstalled] then fsyncs all the directories concurrently. A
-//     deferred transaction leaves that to [Store.SyncDeferred], which precedes the write of its status.
+//     the file to its final name, or links one of Take there. [Store.SyncInstalled] then fsyncs all the directories
+//     concurrently. A deferred transaction leaves that to [Store.SyncDeferred], which precedes the write of its status.
 //     A finished transaction on disk therefore implies that its blobs are durable.
 //  3. The transaction calls [Store.Finish] or [Store.RemoveAborted], and in either case [Store.Drop].
 //
@@ -45,9 +45,10 @@
 //
 // # Checksums
 //
-// Staging computes a blob's size and a CRC-32C for each MiB, which are recorded when the file gets its name
-// (table.go). [Store.Adopt] adds those of other blobs. [Store.Open] checks the size, and then each chunk
-// before it leaves (checked.go). With [Options.Peers], a mismatch or a bad sector starts a repair (heal.go).
+// Staging computes a blob's size and a CRC-32C for each MiB, unless a server did so during the upload. They are
+// recorded when the file gets its name (table.go). [Store.Adopt] adds those of other blobs. [Store.Open] checks the
+// size, and then each chunk before it leaves (checked.go). With [Options.Peers], a mismatch or a bad sector starts a
+// repair (heal.go).
 // A client gets an error for a blob that stays damaged (refuse.go).
 // Open moves the table of version 0.7 out of the blob directory (released.go).
 //

@@ -27,7 +27,14 @@ func (s *Store) Install(ctx context.Context, blob *Staged, name Name, deferred b
 			return false, err
 		}
 	}
-	blob.installed, err = s.install(ctx, name, blob.sums, deferred, func(final string) error { return s.dir.move(blob.temp, final) })
+	put := func(final string) error { return s.dir.move(blob.temp, final) }
+	if blob.taken != nil {
+		put = func(final string) error { return blob.taken.linkAs(ctx, name.OID, final) }
+	}
+	blob.installed, err = s.install(ctx, name, blob.sums, deferred, put)
+	if blob.installed && blob.taken != nil {
+		blob.taken.leave()
+	}
 	return blob.installed, err
 }
 

@@ -17,19 +17,22 @@ import (
 // fillBlob gives the empty temporary file f the contents of blob. The file of another blob directory
 // is shared if possible: by a reflink, or else by a hard link. In that case fillBlob removes f and
 // returns the link, whose owner and mode must not be changed.
-func (s *Store) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) (link *os.File, sum *sums, err error) {
+func (s *Store) fillBlob(ctx context.Context, u Upload, f *os.File, blob io.Reader) (link *os.File, sum *sums, err error) {
 	if existing, ok := blob.(*blobdir.Existing); ok {
 		if !existing.Own && osfile.Reflink(f, existing.File) == nil { // only a link shows that the space is shared
 			sum, err = s.sumFile(ctx, existing.File)
 			return nil, sum, err
 		}
-		if link = s.linkExisting(oid, f, existing); link != nil {
+		if link = s.linkExisting(u.OID, f, existing); link != nil {
 			sum, err = s.sumFile(ctx, link)
 			return link, sum, errors.Join(err, f.Close(), os.Remove(f.Name()))
 		}
 	}
+	if u.sums != nil {
+		return nil, u.sums, s.copyBlob(ctx, u.OID, f, blob, nil)
+	}
 	sum = new(sums)
-	return nil, sum, s.copyBlob(ctx, oid, f, blob, sum)
+	return nil, sum, s.copyBlob(ctx, u.OID, f, blob, sum)
 }
 
 // linkExisting returns a hard link to existing beside the temporary file f, or nil if that is unsafe

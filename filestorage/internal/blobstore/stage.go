@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -21,9 +20,10 @@ import (
 
 // Staged is a temporary file that waits for the vote.
 type Staged struct {
-	synced    <-chan error // the result of a background fsync, if there is one
-	bulk      *bulkBlob    // set if a round syncs and renames the file
-	temp      string       // path of the file
+	synced    <-chan error   // the result of a background fsync, if there is one
+	taken     *prestagedBlob // set if the file belongs to that, and not to the transaction
+	bulk      *bulkBlob      // set if a round syncs and renames the file
+	temp      string         // path of the file
 	sums      *sums
 	installed bool // whether the file has its final name, or a round will rename it
 }
@@ -39,6 +39,8 @@ type Upload struct {
 	Restored storage.TID
 	// Deferred means that the blob need not be durable before the SyncDeferred that follows its Finish.
 	Deferred bool
+
+	sums *sums // of the contents, if they are known already
 }
 
 // Stage streams blob to a temporary file, and passes that to accept, which adds it to a transaction. After
@@ -52,16 +54,16 @@ func (s *Store) Stage(ctx context.Context, u Upload, blob io.Reader, accept func
 	if !u.Deferred { // a resync is no client
 		s.turns.NoteClient()
 	}
-	staged, linked := s.linkPrestaged(blob)
-	if !linked {
+	staged := s.usePrestaged(blob)
+	if staged == nil {
 		if staged, err = s.copyToTemp(ctx, u, blob); err != nil {
 			return err
 		}
 	}
 	deadline.Report(ctx)
 	if err := accept(staged); err != nil {
-		s.releaseBulk(staged)
-		return errors.Join(err, ignoreMissing(os.Remove(staged.temp)))
+		s.drop(staged)
+		return err
 	}
 	return nil
 }
@@ -75,7 +77,7 @@ func (s *Store) copyToTemp(ctx context.Context, u Upload, blob io.Reader) (*Stag
 		s.endBulk(bulkDir, nil)
 		return nil, err
 	}
-	link, sum, err := s.fillBlob(ctx, oid, f, blob)
+	link, sum, err := s.fillBlob(ctx, u, f, blob)
 	if link != nil {
 		f = link
 	}
@@ -130,21 +132,25 @@ const bufferSize = 64 << 10
 // maxEmptyReads bounds the consecutive reads that may return neither data nor an error.
 const maxEmptyReads = 100
 
-// copyBlob copies blob to f, and adds it to sum. A damaged blob keeps its original sums (rule V16). Wait does not wait
-// for the reader, which belongs to the caller and may block.
+// copyBlob copies blob to f, and adds it to sum unless that is nil. A damaged blob keeps its original sums (rule V16).
+// Wait does not wait for the reader, which belongs to the caller and may block.
 func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader, sum *sums) error {
 	buf := s.buffers.get(bufferSize)
 	defer func() { s.buffers.put(buf) }()
+	var size int64
 	for empty := 0; ; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if sum.size >= chunkSize && len(*buf) < chunkSize { // each read may cost a goroutine, and opening a file
+		if size >= chunkSize && len(*buf) < chunkSize { // each read may cost a goroutine, and opening a file
 			s.buffers.put(buf)
 			buf = s.buffers.get(chunkSize)
 		}
 		n, readErr := blob.Read(*buf)
-		sum.add((*buf)[:n])
+		size += int64(n)
+		if sum != nil {
+			sum.add((*buf)[:n])
+		}
 		empty++
 		if n > 0 {
 			if err := s.writeBlob(f, (*buf)[:n]); err != nil {
@@ -158,7 +164,7 @@ func (s *Store) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob 
 		switch damage := heal.DamageOf(readErr); {
 		case readErr == io.EOF: // a wrapped one is a lost connection
 			return nil
-		case damage != nil && (!damage.Postponed || s.hasPeers()):
+		case damage != nil && sum != nil && (!damage.Postponed || s.hasPeers()):
 			return sum.inherit(damage)
 		case readErr != nil:
 			return fmt.Errorf("read the blob of object %v: %w", oid, readErr)
@@ -233,10 +239,18 @@ func (s *Store) Drop(ctx context.Context, blobs []*Staged) {
 		if b.installed {
 			continue
 		}
-		s.removeTempBlob(b.temp)
-		s.releaseBulk(b)
+		s.drop(b)
 		deadline.Report(ctx)
 	}
+}
+
+func (s *Store) drop(b *Staged) {
+	if b.taken != nil {
+		b.taken.leave()
+		return
+	}
+	s.removeTempBlob(b.temp)
+	s.releaseBulk(b)
 }
 
 // StageFile is like Stage, but moves the file at path. After an error, the file is still there.
@@ -286,90 +300,6 @@ func (s *Store) copyAndRemove(ctx context.Context, u Upload, path string, accept
 	return nil
 }
 
-// prestagedBlob is a durable temporary file that belongs to no transaction. A transaction that
-// stores it creates its own hard link instead of a copy.
-type prestagedBlob struct {
-	s    *Store
-	path string
-	sums *sums
-}
-
-// Take durably stages blobs that belong to no transaction yet, several at a time. Stage recognizes their readers.
-func (s *Store) Take(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
-	for some := range slices.Chunk(blobs, dirsPerSync) {
-		if err := s.makeDirsFor(ctx, some); err != nil {
-			return nil, err
-		}
-	}
-	all := make([]storage.TakenBlob, len(blobs))
-	failures := s.takers.run(ctx, len(blobs), func(i int) error {
-		b := blobs[i]
-		staged, err := s.linkFile(ctx, b)
-		if err != nil { // for example, on another file system
-			staged, err = s.copyToTemp(ctx, Upload{Op: "take blob", OID: b.OID}, b.Reader())
-		}
-		if err == nil {
-			all[i] = &prestagedBlob{s, staged.temp, staged.sums}
-		}
-		return err
-	})
-	if len(failures) == 0 {
-		return all, nil
-	}
-	for _, taken := range all {
-		if taken != nil {
-			taken.Release()
-		}
-	}
-	return nil, failures[0]
-}
-
-// dirsPerSync bounds the directories that Take creates while other uploads wait for directory.mkdirLock.
-const dirsPerSync = 256
-
-// makeDirsFor durably creates the directories of the blobs' objects.
-func (s *Store) makeDirsFor(ctx context.Context, blobs []storage.NewBlob) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	if err := s.enter(); err != nil {
-		return err
-	}
-	defer s.calls.Done()
-	oids := make([]storage.OID, len(blobs))
-	for i, b := range blobs {
-		oids[i] = b.OID
-	}
-	_, err := s.dir.makeTemp() // nothing may be created beneath a mount point
-	if err == nil {
-		err = s.dir.makeOIDDirs(ctx, false, oids...)
-	}
-	if err != nil {
-		return s.opts.IOError("stage blob", err)
-	}
-	return nil
-}
-
-// linkFile hard-links the file of b into the staging directory and fsyncs it.
-func (s *Store) linkFile(ctx context.Context, b storage.NewBlob) (*Staged, error) {
-	if b.Path == "" {
-		return nil, fs.ErrNotExist
-	}
-	dir, err := s.dir.stagingDir(b.OID, false)
-	if err != nil {
-		return nil, err
-	}
-	path, err := s.link(b.Path, dir)
-	if err != nil {
-		return nil, err
-	}
-	sum, err := s.sumAndSync(ctx, b.OID, path)
-	if err != nil {
-		return nil, errors.Join(err, os.Remove(path))
-	}
-	return &Staged{temp: path, sums: sum}, nil
-}
-
 // link hard-links a file to a temporary name in dir.
 func (s *Store) link(from, dir string) (string, error) {
 	if err := s.enter(); err != nil {
@@ -388,42 +318,6 @@ func (s *Store) link(from, dir string) (string, error) {
 		return "", errors.Join(err, os.Remove(path))
 	}
 	return path, nil
-}
-
-// Open implements storage.TakenBlob.
-func (b *prestagedBlob) Open(context.Context) (io.ReadCloser, error) {
-	f, err := osfile.OpenRegular(b.path, os.O_RDONLY, 0)
-	if err != nil {
-		return nil, b.s.opts.IOError("open staged blob", err)
-	}
-	return &prestagedReader{f, b}, nil
-}
-
-// Release implements storage.TakenBlob.
-func (b *prestagedBlob) Release() {
-	if b.s.enter() != nil {
-		return // Close has removed it
-	}
-	defer b.s.calls.Done()
-	b.s.removeTempBlob(b.path)
-}
-
-// prestagedReader reads a prestagedBlob, and lets a transaction recognize it.
-type prestagedReader struct {
-	*os.File
-	blob *prestagedBlob
-}
-
-// linkPrestaged hard-links a blob that this storage has prestaged to a temporary name for the
-// transaction. It returns false for other blobs and if linking fails; the caller then copies the
-// blob.
-func (s *Store) linkPrestaged(blob io.Reader) (_ *Staged, linked bool) {
-	r, ok := blob.(*prestagedReader)
-	if !ok || r.blob.s != s {
-		return nil, false
-	}
-	path, err := s.link(r.blob.path, filepath.Dir(r.blob.path))
-	return &Staged{temp: path, sums: r.blob.sums}, err == nil
 }
 
 // A blob is staged in tmp and renamed into place. Where a symbolic link leads a part of the tree to

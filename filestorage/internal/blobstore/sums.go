@@ -12,11 +12,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// chunkSize is the part of a blob that one CRC-32C covers. It is part of the table's format.
-const chunkSize = 1 << 20
+// chunkSize is the part of a blob that one CRC-32C covers.
+const chunkSize = blobdir.ChunkSize
 
 // sums holds the size of a blob and the CRC-32C of each chunk. The zero value describes an empty blob, and
 // a nil pointer one that has no sums.
@@ -55,15 +56,9 @@ func extendCRC(crc uint32, b []byte) uint32 {
 
 // add appends b to the blob.
 func (m *sums) add(b []byte) {
-	for len(b) > 0 {
-		used := int(m.size % chunkSize)
-		if used == 0 {
-			m.crcs = append(m.crcs, 0)
-		}
-		n, last := min(len(b), chunkSize-used), &m.crcs[len(m.crcs)-1]
-		*last = extendCRC(*last, b[:n])
-		m.size, b = m.size+int64(n), b[n:]
-	}
+	all := blobdir.Sums{Size: m.size, CRCs: m.crcs}
+	all.Add(b)
+	m.size, m.crcs = all.Size, all.CRCs
 }
 
 // chunkLen returns the length of chunk i.
