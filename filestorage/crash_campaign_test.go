@@ -40,10 +40,9 @@ type crashTrial struct {
 	sample   func() bool // selects the states that play examines; nil selects all
 }
 
-// record runs a workload and returns its trace.
-func record(t testing.TB, workload string, seed uint64) *crashTrial {
+// traceWorkload runs a workload in the directory base/work, and returns its operations.
+func traceWorkload(t testing.TB, base, workload string, seed uint64) []fsOp {
 	t.Helper()
-	base := testutil.MemoryDir(t)
 	dir, file := filepath.Join(base, "work"), filepath.Join(base, "record")
 	if err := os.Mkdir(dir, 0o777); err != nil {
 		t.Fatal(err)
@@ -58,12 +57,20 @@ func record(t testing.TB, workload string, seed uint64) *crashTrial {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return ops
+}
+
+// record runs a workload and returns its trace.
+func record(t testing.TB, workload string, seed uint64) *crashTrial {
+	t.Helper()
+	base := testutil.MemoryDir(t)
+	ops := traceWorkload(t, base, workload, seed)
 	tr := newTrial(t, workload, seed, ops, filepath.Join(base, "state"))
 	p := newPowerFS(ops)
 	for i := range ops {
 		p.apply(i)
 	}
-	left, err := imageOf(dir)
+	left, err := imageOf(filepath.Join(base, "work"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -276,6 +283,9 @@ func isAck(op fsOp) bool {
 	return op.Kind == "mark" && strings.HasPrefix(string(op.Data), "ack ")
 }
 
+// blobLevel returns how many bytes of an oid the directory at path represents.
+func blobLevel(path string) int { return strings.Count(path, "/0x") }
+
 func plantedBugs() []plantedBug {
 	syncOf := func(accept func(path string) bool) func(*crashTrial, int, fsOp) bool {
 		return func(_ *crashTrial, _ int, op fsOp) bool { return isSync(op) && accept(op.Path) }
@@ -308,6 +318,11 @@ func plantedBugs() []plantedBug {
 		}},
 		{"a blob is renamed before it is synced", "blob", syncOf(func(path string) bool { return strings.HasPrefix(path, crashBlobs+"/tmp/") })},
 		{"the directory of a blob is not synced", "blob", syncOf(func(path string) bool { return strings.HasPrefix(path, crashBlobs+"/0x00/") })},
+		{"a taken blob is linked before it is synced", "image", syncOf(func(path string) bool { return strings.HasPrefix(path, crashBlobs+"/tmp/") })},
+		{"the parents of the directories of taken blobs are not synced", "image", syncOf(func(path string) bool { return blobLevel(path) == 7 })},
+		{"the name of one blob of an image is not synced", "image", syncOf(func(path string) bool {
+			return blobLevel(path) == 8 && strings.HasSuffix(path, "3")
+		})},
 		{"the names of bulk blobs are not synced", "bulk", func(tr *crashTrial, i int, op fsOp) bool {
 			renames := func(op fsOp) bool { return op.Kind == "rename" }
 			return isSync(op) && op.Path == wholeFS && !tr.followed(i, renames, func(op fsOp) bool { return op.Path == crashData && op.Kind == "sync" })

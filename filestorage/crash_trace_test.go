@@ -26,8 +26,9 @@ type fsOp struct {
 	Kind     string // write, truncate, sync (starts), synced (completes), create, mkdir, link, rename, remove, mark
 	Node     int    // the inode; for synced, the index of the sync
 	Path, To string
-	Off      int64  // the offset of a write, or the size of a truncate
-	Data     []byte // the data of a write, or the text of a mark
+	Off      int64          // the offset of a write, or the size of a truncate
+	Data     []byte         // the data of a write, or the text of a mark
+	Calls    map[uint64]int // for a countMark, how often the process has made each system call since the previous one
 }
 
 func (op fsOp) String() string {
@@ -48,17 +49,21 @@ const wholeFS = "(file system)"
 // marksPath is the file to which a traced process writes marks for the trace.
 const marksPath = os.DevNull
 
+// countMark is the first word of the marks that get fsOp.Calls.
+const countMark = "count"
+
 // tracer records what the threads of one process do.
 type tracer struct {
-	root  string
-	mem   *os.File
-	ops   []fsOp
-	names map[string]int // all existing paths
-	nodes int
-	open  map[int]*openFile
-	calls map[int]sysCall // system calls in progress, by thread
-	syncs map[uint64]int  // the op that started each running fsync, by thread or AIO context
-	bad   error           // an operation that the tracer does not support
+	root   string
+	mem    *os.File
+	ops    []fsOp
+	names  map[string]int // all existing paths
+	nodes  int
+	open   map[int]*openFile
+	calls  map[int]sysCall // system calls in progress, by thread
+	syncs  map[uint64]int  // the op that started each running fsync, by thread or AIO context
+	counts map[uint64]int  // see fsOp.Calls
+	bad    error           // an operation that the tracer does not support
 }
 
 type openFile struct {
@@ -107,7 +112,7 @@ func traceProcess(root string, argv, env []string) ([]fsOp, error) {
 	}
 	defer mem.Close()
 	tr := &tracer{root: root, mem: mem, names: map[string]int{".": 0}, nodes: 1, open: make(map[int]*openFile),
-		calls: make(map[int]sysCall), syncs: make(map[uint64]int)}
+		calls: make(map[int]sysCall), syncs: make(map[uint64]int), counts: make(map[uint64]int)}
 	if err := syscall.PtraceSyscall(pid, 0); err != nil {
 		return nil, err
 	}
@@ -171,6 +176,7 @@ func (tr *tracer) stop(tid int) error {
 			c.args[i] = word(1 + i)
 		}
 		tr.calls[tid] = c
+		tr.counts[c.nr]++
 		tr.enter(tid, c)
 	case exit:
 		c := tr.calls[tid]
@@ -254,7 +260,7 @@ func (tr *tracer) done(tid int, c sysCall, f *openFile, ret int64) {
 	switch c.nr {
 	case syscall.SYS_WRITE:
 		if f.mark {
-			tr.add(fsOp{Kind: "mark", Data: bytes.TrimSpace(tr.read(c.args[1], int(ret)))})
+			tr.marked(bytes.TrimSpace(tr.read(c.args[1], int(ret))))
 			return
 		}
 		tr.add(fsOp{Kind: "write", Node: f.node, Path: f.path, Off: f.pos, Data: tr.read(c.args[1], int(ret))})
@@ -274,6 +280,14 @@ func (tr *tracer) done(tid int, c sysCall, f *openFile, ret int64) {
 	case syscall.SYS_WRITEV, syscall.SYS_PWRITEV, syscall.SYS_FALLOCATE, syscall.SYS_SENDFILE:
 		tr.bad = errors.Join(tr.bad, fmt.Errorf("system call %d on %s is not understood", c.nr, f.path))
 	}
+}
+
+func (tr *tracer) marked(text []byte) {
+	op := fsOp{Kind: "mark", Data: text}
+	if bytes.HasPrefix(text, []byte(countMark+" ")) {
+		op.Calls, tr.counts = tr.counts, make(map[uint64]int)
+	}
+	tr.add(op)
 }
 
 func (tr *tracer) opened(fd int, path string, flags uint64) {

@@ -122,6 +122,8 @@ func crashWorkloads() map[string]crashWorkload {
 		"index":  {run: (*crashWork).indexes, saveAfter: 1000},
 		"blob":   {run: (*crashWork).blobs, blobs: true},
 		"sums":   {run: (*crashWork).blobs, blobs: true, sums: true},
+		"image":  {run: (*crashWork).images, blobs: true, sums: true},
+		"served": {run: (*crashWork).servedImages, own: true},
 		"settle": {run: (*crashWork).settles},
 		"bulk":   {run: (*crashWork).settles, blobs: true},
 		"repair": {run: (*crashWork).repairs, blobs: true, own: true},
