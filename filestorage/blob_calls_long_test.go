@@ -13,7 +13,7 @@ import (
 )
 
 // The system calls are most of what an upload costs a server with a mirror of two files. The cheapest of several images
-// counts, because the first one creates directories, and health checks run in the background.
+// counts, because a storage also works in the background. The bounds are lower than one more call for each blob.
 func TestImageTakesFewSystemCalls(t *testing.T) {
 	t.Parallel()
 	const backends, blobs = 2, imageBlobs
@@ -21,7 +21,7 @@ func TestImageTakesFewSystemCalls(t *testing.T) {
 	if os.Geteuid() == 0 { // root looks up the owner for each file and directory
 		stats += 2 * backends * blobs
 	}
-	marks := traceWorkload(t, testutil.MemoryDir(t), "served", 0)
+	marks := traceWorkload(t, testutil.MemoryDir(t), "served", 0)[1:] // the first image creates files and directories
 	fewest := func(call uint64) int {
 		n := math.MaxInt
 		for _, mark := range marks {
@@ -42,7 +42,7 @@ func TestImageTakesFewSystemCalls(t *testing.T) {
 		"linkat":    {unix.SYS_LINKAT, 3 * blobs},
 		"renameat":  {unix.SYS_RENAMEAT, 0},
 		"unlinkat":  {unix.SYS_UNLINKAT, 3 * blobs},
-		"pread64":   {unix.SYS_PREAD64, 3 * blobs},
+		"pread64":   {unix.SYS_PREAD64, 4*backends + 3*blobs},
 		"epoll_ctl": {unix.SYS_EPOLL_CTL, 0},
 	} {
 		if got := fewest(call.number); got > call.most {

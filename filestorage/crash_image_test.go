@@ -113,7 +113,8 @@ func (w *crashWork) servedImages() {
 	var backends []raidstorage.Backend
 	for _, name := range []string{"a", "b"} {
 		path := filepath.Join(dir, name+".fs")
-		backends = append(backends, filestorage.Backend(name, path, filestorage.Options{BlobDir: path + ".blobs"}))
+		backend := filestorage.Backend(name, path, filestorage.Options{BlobDir: path + ".blobs"})
+		backends = append(backends, withoutHealthChecks(backend))
 	}
 	mirror, err := raidstorage.Open(ctx, raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, Backends: backends})
 	w.must(err)
@@ -143,3 +144,20 @@ func (w *crashWork) servedImages() {
 		w.mark(countMark, "image")
 	}
 }
+
+// withoutHealthChecks returns a file backend whose periodic checks make no system calls.
+func withoutHealthChecks(b storage.Backend) storage.Backend {
+	open := b.Open
+	b.Open = func(ctx context.Context) (storage.Storage, error) {
+		s, err := open(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return alwaysHealthy{s.(*filestorage.Storage)}, nil
+	}
+	return b
+}
+
+type alwaysHealthy struct{ *filestorage.Storage }
+
+func (alwaysHealthy) Check(context.Context) error { return nil }

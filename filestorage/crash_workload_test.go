@@ -42,7 +42,8 @@ func TestCrashProcess(t *testing.T) {
 		if err := os.Setenv(envRole, "work"); err != nil { // the process exits afterwards, so nothing needs restoring
 			t.Fatal(err)
 		}
-		env := append(os.Environ(), "GODEBUG=asyncpreemptoff=1")
+		// An update of GOMAXPROCS would read the cgroup's files every second.
+		env := append(os.Environ(), "GODEBUG=asyncpreemptoff=1,updatemaxprocs=0")
 		ops, err := traceProcess(os.Getenv(envDir), []string{os.Args[0], "-test.run=^TestCrashProcess$"}, env)
 		if err != nil {
 			t.Fatal(err)
