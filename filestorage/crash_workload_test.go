@@ -42,7 +42,8 @@ func TestCrashProcess(t *testing.T) {
 		if err := os.Setenv(envRole, "work"); err != nil { // the process exits afterwards, so nothing needs restoring
 			t.Fatal(err)
 		}
-		env := append(os.Environ(), "GODEBUG=asyncpreemptoff=1")
+		// An update of GOMAXPROCS would read the cgroup's files every second.
+		env := append(os.Environ(), "GODEBUG=asyncpreemptoff=1,updatemaxprocs=0")
 		ops, err := traceProcess(os.Getenv(envDir), []string{os.Args[0], "-test.run=^TestCrashProcess$"}, env)
 		if err != nil {
 			t.Fatal(err)
@@ -122,6 +123,8 @@ func crashWorkloads() map[string]crashWorkload {
 		"index":  {run: (*crashWork).indexes, saveAfter: 1000},
 		"blob":   {run: (*crashWork).blobs, blobs: true},
 		"sums":   {run: (*crashWork).blobs, blobs: true, sums: true},
+		"image":  {run: (*crashWork).images, blobs: true, sums: true},
+		"served": {run: (*crashWork).servedImages, own: true},
 		"settle": {run: (*crashWork).settles},
 		"bulk":   {run: (*crashWork).settles, blobs: true},
 		"repair": {run: (*crashWork).repairs, blobs: true, own: true},
