@@ -28,10 +28,10 @@ func TestPythonClient(t *testing.T) {
 		name, python string
 		classes      []string
 	}{
-		{"ZEO 6", "RAIDSTORAGE_PYTHON", []string{"Consistency", "Caches", "Connections", "Downloads", "Integration", "SortKeys"}},
+		{"ZEO 6", "RAIDSTORAGE_PYTHON", []string{"Consistency", "Commits", "Caches", "Connections", "Downloads", "Integration", "SortKeys"}},
 		{"ZEO 6, timeouts", "RAIDSTORAGE_PYTHON", []string{"Failures", "NoFalseAlarms"}},
 		{"ZEO 6, interrupts", "RAIDSTORAGE_PYTHON", []string{"Interrupts", "Gevent"}},
-		{"ZEO 5", "RAIDSTORAGE_PYTHON5", []string{"Consistency", "Connections", "Downloads", "Failures", "Interrupts"}},
+		{"ZEO 5", "RAIDSTORAGE_PYTHON5", []string{"Consistency", "Commits", "Connections", "Downloads", "Failures", "Interrupts"}},
 	} {
 		t.Run(run.name, func(t *testing.T) {
 			t.Parallel()

@@ -25,6 +25,7 @@ import tracemalloc
 import unittest
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest import mock
 
 import ZEO
 import ZEO.ClientStorage
@@ -300,6 +301,62 @@ class Consistency(Case):
             worker.result(DEADLINE)
         self.assert_read_ahead(db.storage)
         self.assert_cache_is_current(db.storage, writer)
+
+
+class Commits(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.storage = self.open(self.serve(blobs=True).address, blob_dir="blobs")
+        self.txn = TransactionMetaData()
+        self.storage.tpc_begin(self.txn)
+
+    def store(self, oid: int, value: str) -> bytes:
+        data = pickle.dumps(dict, 3) + pickle.dumps(value, 3)
+        self.storage.store(p64(oid), z64, data, "", self.txn)
+        return data
+
+    def commit(self) -> None:
+        self.storage.tpc_vote(self.txn)
+        self.storage.tpc_finish(self.txn)
+
+    def count_wakeups(self) -> mock.Mock:
+        loop = self.storage._server.loop
+        patch = mock.patch.object(loop, "call_soon_threadsafe", wraps=loop.call_soon_threadsafe)
+        self.addCleanup(patch.stop)
+        return patch.start()
+
+    def test_small_stores_share_one_wakeup_of_the_io_thread(self) -> None:
+        wakeups = self.count_wakeups()
+        records = {oid: self.store(oid, str(oid)) for oid in range(1, 101)}
+        self.commit()
+        self.assertLess(wakeups.call_count, 10)
+        self.storage._cache.clear()
+        self.assertEqual({oid: self.storage.load(p64(oid))[0] for oid in records}, records)
+
+    def test_large_transaction_is_sent_before_its_vote(self) -> None:
+        wakeups = self.count_wakeups()
+        for oid in range(1, 101):
+            self.store(oid, "x" * 10000)
+        self.assertGreaterEqual(wakeups.call_count, 3)
+
+    def test_stores_of_an_aborted_transaction_do_not_reach_the_next(self) -> None:
+        self.store(1, "aborted")
+        self.storage.tpc_abort(self.txn)
+        self.storage.tpc_begin(self.txn)  # the server knows a transaction by its address in memory
+        self.store(2, "committed")
+        self.commit()
+        self.assertRaises(POSKeyError, self.storage.load, p64(1))
+
+    def test_calls_keep_their_order(self) -> None:
+        protocol = self.storage._server.client.protocol
+        self.storage.ping()
+        with open("upload", "wb"), mock.patch.object(protocol, "encode", wraps=protocol.encode) as encode:
+            self.store(1, "first")
+            self.storage.deleteObject(p64(2), z64, self.txn)
+            self.storage.storeBlob(p64(3), z64, b"record", "upload", "", self.txn)
+            self.storage.ping()
+        sent = [call.args[2] for call in encode.call_args_list if call.args[2].startswith(("store", "delete"))]
+        self.assertEqual(sent, ["storea", "deleteObject", "storea", "storeBlobStart", "storeBlobEnd"])
 
 
 class Caches(Case):
