@@ -98,16 +98,26 @@ func (c *Client) noticeChange(ch change) {
 	case ch.holder == c.id && !was.outdated(): // otherwise the server has merged it, and the client lacks the result
 		*c.objects.entry(ch.oid) = object{reply: c.reply, used: true}
 	case was.reply > 0 || was.outdated() && !was.noticed:
-		now := object{changes: min(was.changes+1, maxIgnored), noticed: len(c.stale) < maxStale}
+		now := object{size: was.size, changes: min(was.changes+1, maxIgnored), noticed: len(c.stale) < maxStale}
 		*c.objects.entry(ch.oid) = now
 		l := link{to: ch.oid, p: 0.5, kind: kindOf(changeLink, 0)}
 		if !was.used {
-			l.p, l.kind = 0.1, kindOf(changeLink, uint32(now.changes))
+			l.p, l.kind = 0.1, c.kindOfUnused(now)
 		}
 		if now.noticed {
 			c.stale = append(c.stale, l)
 		}
 	}
+}
+
+// kindOfUnused returns the kind of a changed object whose last revision the client has not used. A
+// writer holds many guesses. Their sizes stand for their classes, so that the hits of small index
+// buckets do not keep large records of other classes coming.
+func (c *Client) kindOfUnused(o object) kind {
+	if c.writer {
+		return kindOf(changeLink, uint32(o.changes), magnitude(int(o.size))/2)
+	}
+	return kindOf(changeLink, uint32(o.changes))
 }
 
 // ageStale keeps the changed objects that a reply has not sent. It makes them less probable, so that

@@ -152,3 +152,47 @@ func TestCommitsEarnLimitedCredit(t *testing.T) {
 		}
 	}
 }
+
+func TestWriterIsSentNoLargeObjectOnASmallChance(t *testing.T) {
+	large, reads := unrelated(40000), map[storage.OID]int{}
+	a := newApplication(t, NewModel(), func(oid storage.OID) []byte {
+		if oid == 0 {
+			return index(oid)
+		}
+		reads[oid]++
+		return large(oid)
+	})
+	for range 3 {
+		a.commit(nil)
+		a.invalidate([]storage.OID{0})
+		a.load(0, 0)
+	}
+	if a.sent.Objects > 0 || reads[1] != 1 {
+		t.Errorf("three loads of the parent took %+v, and read a child %d times", a.totals, reads[1])
+	}
+}
+
+func TestUsefulChangesDoNotKeepLargerUnusedOnesComing(t *testing.T) {
+	const n = 300
+	r, small, large := rand.New(rand.NewPCG(seeded.Seed(t), 0)), unrelated(200), unrelated(4000)
+	a := newApplication(t, NewModel(), func(oid storage.OID) []byte {
+		if oid < n {
+			return small(oid)
+		}
+		return large(oid)
+	})
+	var all []storage.OID
+	for oid := range storage.OID(n + n/10) {
+		all = append(all, oid)
+	}
+	a.render(shuffled(r, all))
+	var got totals
+	for range 20 {
+		a.commit(nil)
+		a.invalidate(all)
+		got = a.render(shuffled(r, all[:n])[:n/3])
+	}
+	if got.misses > 3 || got.sent.Bytes > int64(n*len(small(0))+10*len(large(0))) { // a few are successors of used ones
+		t.Errorf("the last round took %+v", got)
+	}
+}

@@ -23,7 +23,8 @@ const (
 const (
 	commitCredit    = 2 << 20
 	maxWriterCredit = 8 << 20
-	writerMinP      = 0.008 // replaces minP; the estimate for references that are never used is just below
+	maxGuessCredit  = 512 << 10 // the part that counts for one guess: the rest is for more guesses, not larger ones
+	writerMinP      = 0.008     // replaces minP; the estimate for references that are never used is just below
 )
 
 // These values were tuned on recorded Plone pages.
@@ -78,7 +79,7 @@ type object struct {
 	reply   uint32 // when it was last sent or used; 0 if never
 	visited uint32 // when a search last reached it
 	serial  uint32 // the low bits; 0 if unknown
-	size    int32
+	size    int32  // when a search last loaded it; 0 if unknown
 	used    bool
 	changes uint8 // since the client last used it
 	noticed bool  // by the running noticeChanges
@@ -262,7 +263,7 @@ func (c *Client) search(room int, src Source) {
 		l := c.queue.pop()
 		affordable := c.credit
 		if l.p < likely {
-			affordable *= l.p / caution
+			affordable = min(affordable, maxGuessCredit) * l.p / caution
 		}
 		if affordable < 2*overhead {
 			return
@@ -276,9 +277,13 @@ func (c *Client) search(room int, src Source) {
 		var rev storage.Revision
 		switch {
 		case o.reply <= c.evicted:
-			rev = src.Load(l.to)
+			maxSize := min(room, int(affordable)-overhead)
+			if int(o.size) <= maxSize { // otherwise each reply would read a large object in vain
+				rev = src.Load(l.to)
+				o.size = int32(len(rev.Data))
+			}
 			size := len(rev.Data)
-			if size == 0 || size > room || float32(size+overhead) > affordable {
+			if size == 0 || size > maxSize {
 				l.p *= skipDecay // the client will miss it, but may still need what follows
 				scan = false
 				break
