@@ -108,17 +108,54 @@ func (c *conn) loadAhead(k call, args *arguments) error {
 		c.out.release(b.reserved)
 		return nil
 	}
-	return c.spawnInSlot(k, func() {
-		mark := c.out.beginLoad()
-		c.fill(b, miss)
-		defer c.out.release(b.reserved)
-		var reply zeowire.Message
-		k.sendUnlessStale(&reply, func(r *recentPublications) bool {
-			b.advanceLocked(r, mark, c.out.published)
-			reply = zeowire.ValueReply(k.id, b.value())
-			return false
+	if err := c.acquireSlot(); err != nil {
+		return err
+	}
+	if c.r.nextIsConcurrent(len(c.slots) == 1) { // the reader treats it like any load; see reader.go
+		c.r.concurrentLeft--
+		c.spawn(k.method, func() {
+			c.runLoadAhead(k, b, miss)
+			c.out.wake()
 		})
-	})
+		return nil
+	}
+	start := time.Now()
+	seq := c.store.watchdog.enter(&c.watch)
+	c.runLoadAhead(k, b, miss)
+	if !c.watch.leave(seq) {
+		c.out.wake()
+		return errHandedOver
+	}
+	c.r.unsent = true
+	c.r.observeLoad(time.Since(start))
+	return nil
+}
+
+// runLoadAhead answers load_ahead on a main connection, in order with its invalidations. The caller
+// holds a slot, which runLoadAhead releases, and must have the reply written.
+func (c *conn) runLoadAhead(k call, b *batch, miss readahead.Miss) {
+	defer c.recoverPanic(k.method)
+	defer func() { <-c.slots }()
+	mark := c.out.beginLoad()
+	c.fill(b, miss)
+	defer c.out.release(b.reserved)
+	if err := b.queue(k, mark); err != nil {
+		k.fail(err)
+	}
+}
+
+// queue queues b as the reply to k, and ends the load that began at mark.
+func (b *batch) queue(k call, mark uint64) error {
+	o := &k.c.out
+	o.lockWhenBelow(o.replyLimit(), 0)
+	defer o.mu.Unlock()
+	defer o.endLoadLocked()
+	if o.closed || k.async {
+		return nil
+	}
+	b.advanceLocked(&o.recent, mark, o.published)
+	defer o.accountLocked()
+	return o.queue.Message(zeowire.ValueReply(k.id, b.value()))
 }
 
 // batch is the reply to load_ahead. It implements [readahead.Source].

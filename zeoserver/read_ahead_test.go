@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -190,6 +191,31 @@ func TestLoadAheadOmitsExtras(t *testing.T) {
 	side := s.sideChannel(t, c, zeowire.Pickle)
 	side.must("set_held", data(""))
 	side.expectAhead(side.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0))
+}
+
+// A caching proxy sends every miss on its main connection. A new goroutine for each doubles the server's work.
+func TestLoadAheadRunsInTheReaderUntilItStalls(t *testing.T) {
+	stall := newStall()
+	s := serveOne(t, stall, zeoserver.Config{})
+	c := s.connect(t)
+	t1 := commitParentAndChildren(c)
+	g := newGate(t)
+	var stack []byte
+	hook := func(o storage.OID) {
+		if o == 300 {
+			stack = debug.Stack()
+			g.pass()
+		}
+	}
+	stall.loaded.Store(&hook)
+	id := c.beginAhead(100, tid(t1+1))
+	<-g.arrived
+	if !bytes.Contains(stack, []byte("readCalls")) {
+		t.Errorf("the load runs in a goroutine of its own:\n%s", stack)
+	}
+	c.must("ping")
+	g.release()
+	c.expectAhead(id, t1, span(0, t1, 0), span(200, t1, 0), span(300, t1, 0))
 }
 
 func TestSlowOptionalLoadEndsTheReply(t *testing.T) {
