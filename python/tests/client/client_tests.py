@@ -333,6 +333,12 @@ class Commits(Case):
         self.storage._cache.clear()
         self.assertEqual({oid: self.storage.load(p64(oid))[0] for oid in records}, records)
 
+    def test_vote_without_waiting_includes_the_stores(self) -> None:
+        data = self.store(1, "value")
+        self.storage._server.call("vote", id(self.txn), wait=False).result(DEADLINE)  # as in ZEO's own tests
+        self.storage.tpc_finish(self.txn)
+        self.assertEqual(self.storage.loadSerial(p64(1), self.storage.lastTransaction()), data)
+
     def test_large_transaction_is_sent_before_its_vote(self) -> None:
         wakeups = self.count_wakeups()
         for oid in range(1, 101):

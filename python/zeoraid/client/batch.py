@@ -22,34 +22,39 @@ _UNRELATED = frozenset({"iterator_gc", "tpc_abort"})
 class Batch:
     """The unsent calls of the transaction that has the commit lock.
 
-    Only that transaction uses them, so an interrupt in another thread cannot lose any.
+    Only that transaction uses them, so an interrupt in another thread cannot lose any. The public
+    methods replace those of ZEO's runner, and keep the order of the transaction's calls.
     """
 
     def __init__(self, runner: Any) -> None:
         self._runner = runner
+        self._call = runner.call
         self._calls: list[Call] = []
         self._size = 0
 
-    def call(self, method: str, *args: Any) -> None:
-        """Replaces ZEO's async_. The calls of a transaction keep their order."""
+    def call(self, method: str, *args: Any, **options: Any) -> Any:
+        if method == "vote":
+            self._flush()
+        return self._call(method, *args, **options)
+
+    def async_(self, method: str, *args: Any) -> None:
         if method in ("storea", "checkCurrentSerialInTransaction"):
             self._calls.append((method, args))
             self._size += CALL_BYTES + (len(args[2]) if method == "storea" else 0)
             if self._size >= MAX_BYTES:
-                self.flush()
+                self._flush()
             return
         if method == "tpc_begin":
             self._clear()  # an aborted transaction may have left calls
         elif method not in _UNRELATED:
-            self.flush()
+            self._flush()
         self._runner.async_(method, *args)
 
-    def call_each(self, calls: Iterable[Call]) -> None:
-        """Replaces ZEO's async_iter, which uploads a blob."""
-        self.flush()
+    def async_iter(self, calls: Iterable[Call]) -> None:
+        self._flush()
         self._runner.async_iter(calls)
 
-    def flush(self) -> None:
+    def _flush(self) -> None:
         """Hands the calls to the I/O thread. ZEO's async_iter would also sleep, which slows tiny commits."""
         if not self._calls:
             return
