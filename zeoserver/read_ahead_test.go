@@ -193,26 +193,39 @@ func TestLoadAheadOmitsExtras(t *testing.T) {
 	side.expectAhead(side.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0))
 }
 
-// A caching proxy sends every miss on its main connection. A new goroutine for each doubles the server's work.
-func TestLoadAheadRunsInTheReaderUntilItStalls(t *testing.T) {
+// A caching proxy sends every miss on its main connection. A goroutine for each adds half to the server's work.
+func TestLoadAheadRunsInTheReader(t *testing.T) {
 	stall := newStall()
-	s := serveOne(t, stall, zeoserver.Config{})
-	c := s.connect(t)
+	c := serveOne(t, stall, zeoserver.Config{}).connect(t)
+	t1 := commitParentAndChildren(c)
+	var inReader atomic.Bool
+	hook := func(storage.OID) {
+		if bytes.Contains(debug.Stack(), []byte("readCalls")) {
+			inReader.Store(true)
+		}
+	}
+	stall.loaded.Store(&hook)
+	for range 20 { // after a pause of the reader, a few loads run concurrently
+		c.must("load_ahead", oid(100), tid(t1+1), number(0), data(""), number(0))
+	}
+	if !inReader.Load() {
+		t.Error("each load ran in a goroutine of its own")
+	}
+}
+
+func TestStalledLoadAheadDelaysNoOtherCall(t *testing.T) {
+	stall := newStall()
+	c := serveOne(t, stall, zeoserver.Config{}).connect(t)
 	t1 := commitParentAndChildren(c)
 	g := newGate(t)
-	var stack []byte
 	hook := func(o storage.OID) {
 		if o == 300 {
-			stack = debug.Stack()
 			g.pass()
 		}
 	}
 	stall.loaded.Store(&hook)
 	id := c.beginAhead(100, tid(t1+1))
 	<-g.arrived
-	if !bytes.Contains(stack, []byte("readCalls")) {
-		t.Errorf("the load runs in a goroutine of its own:\n%s", stack)
-	}
 	c.must("ping")
 	g.release()
 	c.expectAhead(id, t1, span(0, t1, 0), span(200, t1, 0), span(300, t1, 0))
