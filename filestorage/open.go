@@ -162,6 +162,7 @@ func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 		txlink.SetSumKeeper(&s.txLink, &s.sumKeeper)
 		txlink.SetByteCopier(&s.txLink, s, byteCopier{s})
 		txlink.SetPrompt(&s.txLink, s) // rule D2
+		txlink.SetBlobFilter(&s.txLink, s, func() txlink.BlobFilter { return s.blobs.NewLazyFilter() })
 		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.blobs.SavedDirs(storage.TID(from)) })
 	}
 	txlink.SetCopier(&s.txLink, s)

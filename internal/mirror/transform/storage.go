@@ -88,6 +88,9 @@ func (s *encoded) undoLosesBlobs() bool {
 	return needsPickle && s.Forwarder.Supports(reflect.TypeFor[storage.BlobLoader]())
 }
 
+// NewBlobFilter implements [txlink.BlobFilterer].
+func (s *encoded) NewBlobFilter() txlink.BlobFilter { return txlink.NewBlobFilter(s.Inner) }
+
 // original decodes the stored record of oid in transaction tid.
 func (s *encoded) original(oid storage.OID, tid storage.TID, stored []byte) ([]byte, error) {
 	record, err := s.decode(stored)
