@@ -100,7 +100,7 @@ func newConn(s *Server, nc net.Conn) *conn {
 		srv: s, nc: nc, readOnly: s.cfg.ReadOnly, readerDone: make(chan struct{}), ended: make(chan struct{}),
 		slots: make(chan struct{}, s.cfg.MaxInFlight), endSlots: make(chan struct{}, maxEnding), gcSlot: make(chan struct{}, 1),
 	}
-	c.ctx, c.cancel = context.WithCancelCause(s.streams.New(context.Background()))
+	c.ctx, c.cancel = context.WithCancelCause(s.streams.New(loadhint.WithMemory(context.Background(), &s.records)))
 	c.smallLoads = loadhint.MaxLoad(c.ctx, maxUnreserved)
 	c.out.init(s.cfg.SendBufferBytes, &s.memory, netio.New(nc), c.closeSocket)
 	c.votes.init(c, zeowire.VoteCall)

@@ -34,6 +34,7 @@ type Server struct {
 	refusals    refusals
 	start       time.Time
 	memory      memoryBudget
+	records     pool.Records // see conn.recycle
 	blobBuffers pool.Of[[blobChunk]byte]
 	reports     atomic.Int64     // numbers the requests of askGateways
 	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/base/pool"
 )
 
 // Reading selects how a storage reads. The zero value is an application's read, which gets complete and intact data.
@@ -36,7 +38,8 @@ type Reading struct {
 	Fingerprint bool // see [Fingerprint]
 	SkipLarge   bool // see [SkipLarge]
 
-	MaxLoad int32 // see [MaxLoad]; it concerns only loads
+	MaxLoad int32         // see [MaxLoad]; it concerns only loads
+	Memory  *pool.Records // see [WithMemory]
 
 	HeadersOnly   bool // see [HeadersOnly]
 	IgnoreBlobs   bool // see [IgnoreBlobs]
@@ -111,6 +114,14 @@ const MaxSmallRecord = 512
 func MaxLoad(ctx context.Context, size int32) context.Context {
 	r := ReadingOf(ctx)
 	r.MaxLoad = size
+	return WithReading(ctx, r)
+}
+
+// WithMemory marks loads whose caller recycles large records. A file storage in this process reads them into memory
+// from records, and does not refer to that afterwards.
+func WithMemory(ctx context.Context, records *pool.Records) context.Context {
+	r := ReadingOf(ctx)
+	r.Memory = records
 	return WithReading(ctx, r)
 }
 

@@ -3,6 +3,7 @@ package zeowire
 import (
 	"encoding/binary"
 	"math"
+	"weak"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
 	"github.com/zeoraid/raidstorage/storage"
@@ -14,6 +15,7 @@ import (
 type Writer struct {
 	Encoding Encoding
 	buf      []byte
+	dropped  weak.Pointer[[]byte] // the large buffer of the last Reset, until the next garbage collection
 }
 
 // Bytes returns the frames since the last Reset. The slice is valid until the next call.
@@ -25,9 +27,22 @@ func (w *Writer) Len() int { return len(w.buf) }
 // Reset drops the frames, and also the buffer if it has grown large.
 func (w *Writer) Reset() {
 	if cap(w.buf) > maxRetainedBuffer {
+		w.dropped = weak.Make(new(w.buf))
 		w.buf = nil
 	}
 	w.buf = w.buf[:0]
+}
+
+// reclaim continues in the dropped buffer, if that suits a record of size bytes for which the current one has no space.
+func (w *Writer) reclaim(size int) {
+	need := len(w.buf) + size
+	if need <= cap(w.buf) {
+		return
+	}
+	if b := w.dropped.Value(); b != nil && need <= cap(*b) && cap(*b) <= 2*need {
+		w.buf = append((*b)[:0], w.buf...)
+		w.dropped = weak.Pointer[[]byte]{}
+	}
 }
 
 // Take transfers the frames since the last Reset to the caller.
@@ -86,6 +101,7 @@ func (w *Writer) LoadReply(id ID, data []byte, serial, end storage.TID) error {
 	if int64(len(data)) > maxFrameLength {
 		return &FrameError{Length: int64(len(data)), Limit: maxFrameLength}
 	}
+	w.reclaim(len(data))
 	p := w.begin(4)
 	p.id(id)
 	p.small(byte(Sync))
