@@ -142,7 +142,7 @@ func (u *undeleter) attempt(ctx context.Context) (err error) {
 		defer txn.Abort(context.WithoutCancel(ctx))
 	}
 	visit := func(o object) error { return u.visit(ctx, txn, o) }
-	if err := u.walk(ctx, u.Source, u.Before, objgraph.Set{}, []storage.OID{u.OID}, visit); err != nil {
+	if err := u.walkWith(ctx, u.loadBoth, objgraph.Set{}, []storage.OID{u.OID}, visit); err != nil {
 		return err
 	}
 	if err := u.checkReuse(ctx); err != nil {
@@ -154,31 +154,43 @@ func (u *undeleter) attempt(ctx context.Context) (err error) {
 	return u.commit(ctx, txn)
 }
 
+// loadBoth is the loader of the subtree. It also looks each object up in the destination, so that those round trips overlap.
+func (u *undeleter) loadBoth(ctx context.Context, oid storage.OID) (object, error) {
+	o, err := asOf(u.Source, u.Before)(ctx, oid)
+	if err == nil && o.Data != nil {
+		o.current, err = u.loadCurrent(ctx, o)
+	}
+	return o, err
+}
+
+// loadCurrent returns the current revision of o in the destination. If there is none, the result has only the serial
+// on which to base a store.
+func (u *undeleter) loadCurrent(ctx context.Context, o object) (storage.Revision, error) {
+	current, err := load(ctx, u.Storage, o.oid, storage.MaxTID)
+	if err != nil || current.Data != nil {
+		return current, err
+	}
+	// An object whose creation was undone, or that an external collector deleted, still has a serial.
+	history, err := u.history(ctx, o.oid, 1)
+	if err != nil || len(history) == 0 {
+		// An unknown oid accepts any serial. With 0, a ZEO server would send no invalidation, and
+		// clients would keep the revision that they cached before the pack.
+		return storage.Revision{Serial: o.Serial}, err
+	}
+	if current, err = load(ctx, u.Storage, o.oid, history[0].TID+1); err != nil || current.Data != nil {
+		return storage.Revision{}, errors.Join(err, errChanged) // it has just been created
+	}
+	return storage.Revision{Serial: history[0].TID}, nil
+}
+
 // visit stages an object of the subtree, unless it is reachable. txn is nil in a dry run.
 func (u *undeleter) visit(ctx context.Context, txn storage.Txn, o object) error {
 	if o.Data == nil {
 		u.report.Dangling.add(o.oid, nil)
 		return nil
 	}
-	current, err := load(ctx, u.Storage, o.oid, storage.MaxTID)
-	if err != nil {
-		return err
-	}
+	current := o.current
 	if current.Data == nil {
-		// An object whose creation was undone, or that an external collector deleted, still has a serial.
-		history, err := u.history(ctx, o.oid, 1)
-		if err != nil {
-			return err
-		}
-		// An unknown oid accepts any serial. With 0, a ZEO server would send no invalidation, and
-		// clients would keep the revision that they cached before the pack.
-		current.Serial = o.Serial
-		if len(history) > 0 {
-			if current, err = load(ctx, u.Storage, o.oid, history[0].TID+1); err != nil || current.Data != nil {
-				return errors.Join(err, errChanged) // it has just been created
-			}
-			current.Serial = history[0].TID
-		}
 		return u.stage(ctx, txn, o, current)
 	}
 	if err := u.checkObject(o, current); err != nil {

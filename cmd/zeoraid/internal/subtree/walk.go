@@ -17,6 +17,19 @@ type object struct {
 	oid  storage.OID
 	refs []storage.OID // valid only during the visit
 	weak bool          // it also has weak or cross-database references
+
+	current storage.Revision // in the destination; only undeleter.loadBoth sets it
+}
+
+// A loader returns an object without its references. A walk calls it concurrently.
+type loader func(context.Context, storage.OID) (object, error)
+
+// asOf returns the loader of the state of s before a tid.
+func asOf(s storage.Storage, before storage.TID) loader {
+	return func(ctx context.Context, oid storage.OID) (object, error) {
+		rev, err := load(ctx, s, oid, before)
+		return object{Revision: rev, oid: oid}, err
+	}
 }
 
 func (o object) isBlob() bool {
@@ -36,6 +49,11 @@ const concurrentLoads = 16
 // walk visits the objects in queue and then, breadth-first, those that they reference, as of before.
 // It adds each object to seen, and follows no reference to an object that is already there.
 func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID, seen objgraph.Set, queue []storage.OID, visit func(object) error) error {
+	return r.walkWith(ctx, asOf(s, before), seen, queue, visit)
+}
+
+// walkWith is walk with any loader.
+func (r *reader) walkWith(ctx context.Context, from loader, seen objgraph.Set, queue []storage.OID, visit func(object) error) error {
 	for _, oid := range queue {
 		seen.Add(oid)
 	}
@@ -44,9 +62,9 @@ func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID
 	for len(queue) > 0 {
 		batch := queue[:min(len(queue), concurrentLoads)]
 		queue = queue[len(batch):]
-		revisions, errs := loadAll(ctx, s, before, batch)
+		objects, errs := loadAll(ctx, from, batch)
 		for i, oid := range batch {
-			o, err := object{Revision: revisions[i], oid: oid}, errs[i]
+			o, err := objects[i], errs[i]
 			if o.Data != nil && err == nil {
 				refs, err = scanner.References(refs[:0], o.Data)
 				o.refs, o.weak = refs, scanner.Omitted()
@@ -77,15 +95,15 @@ func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID
 	return nil
 }
 
-// loadAll loads objects concurrently. An object that does not exist has a zero revision and no error.
-func loadAll(ctx context.Context, s storage.Storage, before storage.TID, oids []storage.OID) ([]storage.Revision, []error) {
-	revisions, errs := make([]storage.Revision, len(oids)), make([]error, len(oids))
+// loadAll loads objects concurrently.
+func loadAll(ctx context.Context, from loader, oids []storage.OID) ([]object, []error) {
+	objects, errs := make([]object, len(oids)), make([]error, len(oids))
 	var loads sync.WaitGroup
 	for i, oid := range oids {
-		loads.Go(func() { revisions[i], errs[i] = load(ctx, s, oid, before) })
+		loads.Go(func() { objects[i], errs[i] = from(ctx, oid) })
 	}
 	loads.Wait()
-	return revisions, errs
+	return objects, errs
 }
 
 // load is LoadBefore, but returns a zero revision for an object that does not exist.
