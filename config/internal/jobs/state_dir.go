@@ -36,7 +36,7 @@ type stateDirWatch struct {
 func WatchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
 	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
 	w.stop = background.Go(context.Background(), func(ctx context.Context) {
-		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, stateDirPoll) {
+		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(stateDirPoll)) {
 			if err := w.probe(ctx, timeout); ctx.Err() == nil {
 				w.warn(err)
 			}

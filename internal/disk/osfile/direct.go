@@ -142,15 +142,24 @@ func IsFaultOfFile(err error) bool {
 // ReadUncached returns the first size bytes of the file at path. It bypasses the page cache as [Direct] does, because
 // the cache survives the loss of the disk.
 func ReadUncached(path string, size int) ([]byte, error) {
-	f, err := os.Open(path)
+	if f := openDirect(path); f != nil {
+		defer f.Close()
+		blocks := make([]byte, (size+DirectBlock-1)/DirectBlock*DirectBlock)
+		n, err := (&Direct{cached: f, direct: f}).ReadAt(blocks, 0)
+		if n >= size {
+			return blocks[:size], nil
+		}
+		if !errors.Is(err, syscall.EINVAL) { // otherwise only the read refuses to bypass the cache
+			return nil, ShortReadAt(err, int64(n))
+		}
+	}
+	f, err := OpenRegular(path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	d := NewDirect(f)
-	defer d.Close()
 	b := make([]byte, size)
-	if err := ReadFull(d, b, 0); err != nil {
+	if err := ReadFull(f, b, 0); err != nil {
 		return nil, err
 	}
 	return b, nil

@@ -35,6 +35,12 @@ func reopen(f *os.File, bypass bool) *os.File {
 	return nil
 }
 
+// openDirect opens path for reading with O_DIRECT, or returns nil.
+func openDirect(path string) *os.File {
+	f, _ := OpenRegular(path, os.O_RDONLY|syscall.O_DIRECT, 0) // an ordinary open reports the error
+	return f
+}
+
 // preadOnce is pread. Unlike os.File.ReadAt, it does not continue at the unaligned end of the file.
 func preadOnce(f *os.File, b []byte, off int64) (n int, err error) {
 	conn, err := f.SyscallConn()

@@ -10,7 +10,7 @@ import (
 
 // OnReadOnlyDisk reports whether the file system of the file at path refuses writes, as it does
 // after an I/O error.
-func OnReadOnlyDisk(path string) bool { return refusesWrites(path, os.OpenFile) }
+func OnReadOnlyDisk(path string) bool { return refusesWrites(path, OpenRegular) }
 
 func refusesWrites(path string, open func(string, int, os.FileMode) (*os.File, error)) bool {
 	const readOnly = 1 // ST_RDONLY
