@@ -82,7 +82,7 @@ func TestPutAndRewindReadEachObjectOnce(t *testing.T) {
 	}
 }
 
-// Without rule E9: The new revision has no blob, and the next pack removes the last copy.
+// If one backend decided alone, the new revision would have no blob, and the next pack would remove the last copy.
 func TestLargeChangesKeepABlobWhoseDirectoryOneBackendHasLost(t *testing.T) {
 	t.Parallel()
 	const oid = 700
