@@ -177,15 +177,18 @@ func (e env) backupInit(ctx context.Context, args []string) int {
 	if status, ok := e.parseArchive(&f, args); !ok {
 		return status
 	}
-	generated, err := ensureKey(f.backup.KeyFile)
+	generated, err := ensureKey(f.backup.KeyFile, recipients...)
 	var a *archive.Archive
+	mayUseKey := false // an archive may have been created with it
 	if err == nil {
 		a, err = f.open(ctx, func(ctx context.Context, store archive.Store, opts archive.Options) (*archive.Archive, error) {
 			opts.Recipients = recipients
-			return archive.Init(ctx, store, opts)
+			a, err := archive.Init(ctx, store, opts)
+			mayUseKey = err == nil || !wasRefused(ctx, store, opts, err)
+			return a, err
 		})
 	}
-	if generated && errors.Is(err, archive.ErrExists) { // the new key must not be mistaken for that archive's
+	if generated && err != nil && !mayUseKey { // the new key must not be mistaken for that of an archive
 		err = errors.Join(err, os.Remove(f.backup.KeyFile))
 	} else if generated {
 		printLine(e.stderr, "generated the key %s; keep a copy on another machine, because nothing can be restored without it", f.backup.KeyFile)
@@ -196,12 +199,21 @@ func (e env) backupInit(ctx context.Context, args []string) int {
 	return e.archiveResult(&f, nil, map[string]any{"url": a.Name(), "encrypted": a.Encrypted()}, "created archive %s", a.Name())
 }
 
-// ensureKey durably writes a new key to path, unless path is empty or exists.
-func ensureKey(path string) (generated bool, err error) {
+// wasRefused reports whether the failure of [archive.Init] has certainly created no archive.
+func wasRefused(ctx context.Context, store archive.Store, opts archive.Options, failure error) bool {
+	if errors.Is(failure, archive.ErrExists) || errors.Is(failure, archive.ErrKey) {
+		return true
+	}
+	_, err := archive.Open(ctx, store, opts)
+	return errors.Is(err, archive.ErrNotArchive)
+}
+
+// ensureKey durably writes a new key that suits the recipients to path, unless path is empty or exists.
+func ensureKey(path string, recipients ...string) (generated bool, err error) {
 	if path == "" {
 		return false, nil
 	}
-	key, _, err := archive.GenerateKey()
+	key, _, err := archive.GenerateKeyFor(recipients)
 	if err != nil {
 		return false, err
 	}

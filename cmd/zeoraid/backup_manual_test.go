@@ -18,6 +18,27 @@ func TestManualCreatesAnArchiveThatASecondKeyOpens(t *testing.T) {
 	expectOutput(t, exitRecovering, "incomplete", "backup", "status", dir+"/site", "-key-file", dir+"/escrow")
 }
 
+func TestGeneratedKeySuitsAPostQuantumRecipient(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	key, public, err := archive.GenerateKeyFor([]string{"age1pq1"})
+	must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
+	_, classic, err := archive.GenerateKey()
+	must(t, err)
+	for want, args := range map[string][]string{
+		"mix post-quantum":      {dir + "/site", "-recipient", public, "-recipient", classic},
+		"not an age public key": {dir + "/site", "-recipient", "age1"},
+		"not empty":             {dir},
+	} {
+		expectOutput(t, exitFindings, want, append([]string{"backup", "init", "-key-file", dir + "/key"}, args...)...)
+		if _, err := os.Stat(dir + "/key"); err == nil {
+			t.Fatalf("the refusal %q has left a key", want)
+		}
+	}
+	expectOutput(t, exitClean, "created", "backup", "init", dir+"/site", "-recipient", public, "-key-file", dir+"/key")
+	expectOutput(t, exitRecovering, "incomplete", "backup", "status", dir+"/site", "-key-file", dir+"/escrow")
+}
+
 func TestServeRejectsBadBackupSections(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
