@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
 )
 
@@ -49,6 +50,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	c.set.Collect(ch, status.Name, status, backups)
+	c.set.CollectFinishTimes(ch, status.Name, health.FinishTimes(c.m))
 }
 
 // withWarning adds a warning about the whole mirror, unless it exists: a duplicate would fail the scrape.
