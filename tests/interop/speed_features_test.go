@@ -167,10 +167,11 @@ func TestSpeedOfFeatures(t *testing.T) {
 	}{
 		{"ZEO protocol", protocolFeatures(), "`runzeo`"},
 		{"Other routes", routeFeatures(), "`runzeo`"},
+		{"Blobs of Plone", imageFeatures(), "`runzeo`"},
 		{"Server", serverFeatures(), ""},
 		{"Commands", commandFeatures(), ""},
 		{"Archives", archiveFeatures(), "`repozo`, `cp`"},
-		{"Go library", libraryFeatures(), "`FileStorage`"},
+		{"Go library", append(libraryFeatures(), embeddedBackupFeatures()...), "`FileStorage`"},
 		{"Named keys", keyFeatures(), "bbolt"},
 	} {
 		t.Run(group.name, func(t *testing.T) {
