@@ -86,6 +86,8 @@ type Mirror struct {
 
 	// breaks stays 0, because an open mirror never loses an acknowledged commit; see loadhint.Head.
 	breaks atomic.Uint64
+	// changes wakes the feeds when the view has a new tid, or is closed.
+	changes loadhint.Signal
 
 	pipeline pipeline // orders commits; owns the commit slot
 	ledger   ledger   // guarded by the commit slot
@@ -216,6 +218,7 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 	txlink.SetStamp(&m.txLink, m.packStamp)
 	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
 	txlink.SetBlobList(&m.txLink, m.listsBlob)
+	txlink.SetBlobFilter(&m.txLink, m, m.newBlobFilter)
 	txlink.SetPrompt(&m.txLink, m)
 	txlink.SetCopier(&m.txLink, m) // until a backend is opened that does not copy
 	m.cache = recordcache.New(cfg.CacheBytes)
@@ -321,6 +324,7 @@ func (m *Mirror) close() error {
 	m.mu.Lock()
 	old := m.view.Swap(&view{last: m.view.Load().last, closed: true})
 	m.mu.Unlock()
+	m.changes.Raise()
 	if old.closed {
 		<-m.ended
 		return nil
@@ -517,6 +521,8 @@ func (s *session) unsupportedWrites() []reflect.Type {
 func (m *Mirror) LastTID(ctx context.Context) (TID, error) {
 	if head := loadhint.HeadOf(ctx); head != nil {
 		head.Watch(&m.breaks)
+		head.Listen(&m.changes)
+		head.Announced = uint64(m.view.Load().last)
 	}
 	if f := m.pipeline.beforeVoted(); f != nil {
 		select {

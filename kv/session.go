@@ -31,7 +31,8 @@ type session struct {
 }
 
 func newSession(tx *storage.Tx) *session {
-	return &session{tx: tx, cache: new(cache), leafSize: maxLeaf, innerSize: maxInner}
+	shared := opening.Private[*storage.Tx]().Shared[cache](tx)
+	return &session{tx: tx, cache: shared, leafSize: maxLeaf, innerSize: maxInner}
 }
 
 // Flush writes the changed nodes. The transaction calls it after its function has succeeded.

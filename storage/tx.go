@@ -204,8 +204,8 @@ func (tx *Tx) read(ctx context.Context, oid OID) (rev Revision, _ error) {
 // Put sets the data of oid to a copy of data, and creates the object if it does not exist. Empty
 // data causes an [*InvalidError].
 //
-// An object that has a blob keeps it. Each revision has its own blob, so the commit copies it, and
-// asks a storage with blobs once for each object that Put replaces. To remove a blob, call
+// An object that has a blob keeps it. Each revision has its own blob, so the commit copies it. On
+// a ZEO client, that takes a request for each object that Put replaces. To remove a blob, call
 // [Tx.Delete] before Put. If the storage was opened without its blobs, replacing the record of a ZODB
 // blob fails the commit with an [*UnsupportedError]. The commit fails with an [*InvalidError] if the file
 // of a ZODB blob is lost, or if data is the record of a ZODB blob and there is no blob to keep. Only its
@@ -387,8 +387,12 @@ func (e *rewordedError) Unwrap() error { return e.err }
 func (tx *Tx) vote(txn Txn, ticket *txlink.Ticket) (Vote, error) {
 	slices.SortFunc(tx.objects, func(a, b object) int { return cmp.Compare(a.oid, b.oid) })
 	tx.index = nil
+	var filter txlink.BlobFilter
+	if len(tx.objects) > maxUnfiltered {
+		filter = txlink.NewBlobFilter(tx.s)
+	}
 	for objects := range slices.Chunk(tx.objects, maxOpenBlobs) {
-		if err := tx.stage(txn, objects); err != nil {
+		if err := tx.stage(txn, objects, filter); err != nil {
 			return Vote{}, tx.asConflict(err)
 		}
 	}
@@ -418,8 +422,8 @@ func (tx *Tx) voteWithoutGuesses(txn Txn, ticket *txlink.Ticket) (Vote, error) {
 }
 
 // stage stages the changes and checks of at most maxOpenBlobs objects.
-func (tx *Tx) stage(txn Txn, objects []object) error {
-	kept, err := tx.openKeptBlobs(objects)
+func (tx *Tx) stage(txn Txn, objects []object, filter txlink.BlobFilter) error {
+	kept, err := tx.openKeptBlobs(objects, filter)
 	defer closeBlobs(kept)
 	for i := 0; err == nil && i < len(objects); i++ {
 		o := &objects[i]

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
@@ -116,13 +117,16 @@ func isZODBBlob(data []byte) bool {
 // maxOpenBlobs is the number of objects whose blobs a commit looks for at a time.
 const maxOpenBlobs = 32
 
+// maxUnfiltered is the number of objects up to which a blob filter would cost more than it saves.
+const maxUnfiltered = 4
+
 // openKeptBlobs opens the blobs of the objects whose data Put has replaced. No record shows whether it
-// has a blob, so it asks for each, concurrently to overlap the round trips. The result is nil, or has
-// an element for each object. The caller closes it, even after an error.
+// has a blob, so it asks for each that filter does not exclude, concurrently to overlap the round trips.
+// The result is nil, or has an element for each object. The caller closes it, even after an error.
 //
 // A blob that a pack has removed belongs to an outdated revision, which the vote rejects.
-func (tx *Tx) openKeptBlobs(objects []object) ([]io.ReadCloser, error) {
-	var replaced []int
+func (tx *Tx) openKeptBlobs(objects []object, filter txlink.BlobFilter) ([]io.ReadCloser, error) {
+	replaced := make([]int, 0, maxOpenBlobs)
 	for i := range objects {
 		if o := &objects[i]; o.serial != 0 && o.changed && !o.deleted && o.blob == nil {
 			replaced = append(replaced, i)
@@ -143,6 +147,12 @@ func (tx *Tx) openKeptBlobs(objects []object) ([]io.ReadCloser, error) {
 				return nil, fmt.Errorf("cannot keep the blob of object %v: %s: %w", o.oid, noBlobs, err)
 			}
 		}
+		return nil, nil
+	}
+	replaced = slices.DeleteFunc(replaced, func(i int) bool {
+		return !objects[i].zodbBlob && !filter.MayHave(tx.ctx, uint64(objects[i].oid))
+	})
+	if len(replaced) == 0 {
 		return nil, nil
 	}
 	blobs, errs := make([]io.ReadCloser, len(objects)), make([]error, len(objects))

@@ -103,6 +103,7 @@ func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.
 		}
 	}
 	c.out.mu.Unlock()
+	c.recycle(r.Data)
 	if err != nil {
 		k.fail(err)
 	}

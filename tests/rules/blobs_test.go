@@ -13,6 +13,7 @@ import (
 func directBlobUsers() map[string]string {
 	return map[string]string{
 		// Clients, and storages without sums.
+		"kv/blob.go":                           "an application's transaction",
 		"internal/mirror/archived/archived.go": "a client's download from a backup",
 		"internal/zeo/gateway/disk.go":         "a client's read at a standby",
 		"memstorage/txn.go":                    "has no sums",

@@ -40,6 +40,9 @@ func privateMethods() map[string]string {
 		// A server refuses commits if its backup shows that it is outdated.
 		"archive.Judge": "passes the verdicts of an archiver to the server",
 
+		// A restore asks the previous owner of an archive only once.
+		"archive.StakeClaim": "asks, and leaves the question open",
+
 		// The progress of zeoraid backup verify.
 		"archive.Verify": "reports each step while it runs",
 
@@ -47,6 +50,9 @@ func privateMethods() map[string]string {
 		"archive.CopyChanged":       "compares the archived blobs with a server or a file",
 		"archive.CopyAccepted":      "stores the contents that were accepted in the source",
 		"archive.HasCopiedAccepted": "whether a followed source without new commits has any",
+
+		// Package backup refuses a mirror that has lost its database.
+		"archive.CheckEmpty": "whether the archive of an empty mirror holds one",
 
 		// Mirrors that are closed while the server runs.
 		"admin.SetClosed": "a mirror is closed for a restore",
@@ -67,6 +73,14 @@ func privateMethods() map[string]string {
 
 		// What a host needs while it does not lead.
 		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",
+
+		// A layer above Tx that caches objects and defers its writes.
+		"storage.Attached": "its state in a transaction",
+		"storage.Check":    "whether it may use that state",
+		"storage.Peek":     "a load without a copy",
+
+		// Package kv keeps decoded nodes.
+		"storage.Shared": "one cache for the transactions of a storage",
 
 		// Reading for zeoraid show and for restores.
 		"filestorage.OpenBlobFiles":    "the blobs of a backend whose log is lost",

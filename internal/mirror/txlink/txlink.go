@@ -16,6 +16,7 @@ import (
 type Link struct {
 	stamp  atomic.Pointer[func() Stamp]
 	queues queues
+	shared atomic.Value // see Shared
 	copier atomic.Pointer[any]
 	prompt atomic.Pointer[any]
 
@@ -25,6 +26,8 @@ type Link struct {
 	certifier  Certifier
 	sumKeeper  any
 	bytes      struct{ owner, copier any }
+
+	blobFilters blobFilters
 }
 
 func (l *Link) link() *Link { return l }
