@@ -253,7 +253,7 @@ func (g *generator) mirror(name string, first *FileStorage) {
 			g.lowerQuorum()
 		}
 		g.comment("The existing database. The other backends are filled from it while clients work.")
-		g.backend("first", g.hostAt(0), *first)
+		g.backend("first", g.hostAt(0), "", *first)
 		taken.subs = []*node{{name: "first"}}
 	}
 	g.newBackends(name, first, taken)
@@ -306,7 +306,7 @@ func (g *generator) newBackends(name string, first *FileStorage, section *node) 
 		f.CreateDir = g.embedded()
 		backend, host := backendName(firstHost+i, section.hasSection), g.hostAt(firstHost+i)
 		section.subs = append(section.subs, &node{name: backend})
-		g.backend(backend, host, f)
+		g.backend(backend, host, "", f)
 		g.out.Dirs[host] = append(g.out.Dirs[host], dir)
 	}
 }
@@ -350,13 +350,14 @@ func backendName(i int, isTaken func(string) bool) string {
 	}
 }
 
-// backend writes a file backend. keys has pairs of a further key and its value, which may be empty for none.
-func (g *generator) backend(name, host string, f FileStorage, keys ...string) {
+// backend writes a file backend. host and role may be empty.
+func (g *generator) backend(name, host, role string, f FileStorage) {
 	g.open("filestorage", name)
-	for pair := range slices.Chunk(append([]string{"host", host}, keys...), 2) {
-		if pair[1] != "" {
-			g.key(pair[0], pair[1])
-		}
+	if host != "" {
+		g.key("host", host)
+	}
+	if role != "" {
+		g.key("role", role)
 	}
 	g.key("path", absolute(f.Path))
 	if f.BlobDir != "" {

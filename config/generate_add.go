@@ -200,23 +200,23 @@ func (e *editor) addBackend(m *Mirror, mirror *node) error {
 	if isConfigured {
 		return fmt.Errorf("%s is already a backend of mirror %s", quote(f.Path), e.Mirror)
 	}
-	if e.newBackend(e.Name, e.Host, f, "role", e.Role, "bandwidth", e.Bandwidth) && hasTransactions(f.Path) {
-		return fmt.Errorf("%s exists; a new backend must be empty", quote(f.Path))
-	}
+	e.newBackend(e.Name, e.Host, f)
 	e.appendTo(mirror)
 	return nil
 }
 
-// newBackend writes a backend, and reports whether it is on this host. keys is as for [generator.backend].
-func (e *editor) newBackend(name, host string, f FileStorage, keys ...string) (isLocal bool) {
+// newBackend writes a backend, which must be empty.
+func (e *editor) newBackend(name, host string, f FileStorage) {
 	c := e.config.Cluster
 	f.CreateDir = c != nil && c.Embedded()
-	e.backend(name, host, f, keys...)
+	e.backend(name, host, e.Role, f)
 	if c != nil && host != c.Self {
-		return false
+		return
+	}
+	if hasTransactions(f.Path) {
+		e.fail(fmt.Errorf("%s exists; a new backend must be empty, so add the section for existing files by hand", quote(f.Path)))
 	}
 	e.Edit.Dirs = append(e.Edit.Dirs, filepath.Dir(f.Path))
-	return true
 }
 
 func hasTransactions(path string) bool {
@@ -240,15 +240,15 @@ func (e *editor) addDatabase(like *Mirror, likeSection *node) error {
 	if mounts.IsPoint(like.StateDir) { // its parent may not outlive a container
 		parent = absolute(like.StateDir)
 	}
-	e.StateDir = filepath.Join(parent, stateDirName(e.Mirror))
+	stateDir := filepath.Join(parent, stateDirName(e.Mirror))
+	if hasRecord(stateDir) {
+		return fmt.Errorf("%s belongs to an earlier database of that name; add its section by hand, or choose another name", quote(stateDir))
+	}
 	if e.config.Cluster == nil || likeSection.first("state-dir").key != "" { // otherwise each host has its own default
-		e.key("state-dir", e.StateDir)
+		e.key("state-dir", stateDir)
 	}
 	for i, dir := range dirs {
-		f := fileIn(dir, defaultFileSettings())
-		if e.newBackend(backendName(i, new(node).hasSection), hosts[i], f) {
-			e.fail(e.checkExisting(f, i == 0))
-		}
+		e.newBackend(backendName(i, new(node).hasSection), hosts[i], fileIn(dir, defaultFileSettings()))
 	}
 	e.close("raidstorage")
 	e.appendTo(e.root)
@@ -259,7 +259,7 @@ func (e *editor) addDatabase(like *Mirror, likeSection *node) error {
 func (e *editor) placeBackends() (dirs, hosts []string, _ error) {
 	dirs = e.Places
 	if e.config.Cluster == nil {
-		if len(dirs) == 1 && !hasTransactions(filepath.Join(dirs[0], "Data.fs")) {
+		if len(dirs) == 1 {
 			return nil, nil, errOneBackend
 		}
 		return dirs, make([]string, len(dirs)), nil
@@ -276,21 +276,6 @@ func (e *editor) placeBackends() (dirs, hosts []string, _ error) {
 		return nil, nil, fmt.Errorf("got %d directories for the hosts %s; give one for all, or one for each", len(dirs), strings.Join(hosts, ", "))
 	}
 	return dirs, hosts, nil
-}
-
-// checkExisting refuses the files of a new database's backend if they could belong to another database, or lack their
-// blobs. Files beside a membership record are those of a database that returns, which the record itself verifies.
-func (e *editor) checkExisting(f FileStorage, isFirst bool) error {
-	switch returns := hasRecord(e.StateDir); {
-	case returns && !mayExist(f.Path):
-		return fmt.Errorf("%s belongs to an earlier database of that name; give its directories, or choose another name", quote(e.StateDir))
-	case !hasTransactions(f.Path):
-	case !returns && !isFirst:
-		return fmt.Errorf("%s exists; only the first directory may hold a database", quote(f.Path))
-	case !mayExist(f.BlobDir):
-		return fmt.Errorf("%s has no blobs beside it; move them to %s, or create that directory if there are none", quote(f.Path), quote(f.BlobDir))
-	}
-	return nil
 }
 
 // declare adds a new database to its site, which by default is a new one.

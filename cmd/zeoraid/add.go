@@ -35,8 +35,8 @@ func (e env) add(ctx context.Context, args []string) int {
 }
 
 func (e env) addDatabase(ctx context.Context, args []string) int {
-	c := e.newAddCommand(opening.AddDatabase, "NAME DIR...", "Adds the mirror NAME, with a backend in each DIR. The first DIR may hold an existing database,\n"+
-		"as Data.fs and blobs. In a cluster, give one DIR for all hosts that have backends, or one for each.\n")
+	c := e.newAddCommand(opening.AddDatabase, "NAME DIR...", "Adds the mirror NAME, with an empty backend in each DIR.\n"+
+		"In a cluster, give one DIR for all hosts that have backends, or one for each.\n")
 	c.set.StringVar(&c.Site, "site", "", "`NAME` of the database's <site>; by default a new site, if the file declares any")
 	c.set.StringVar(&c.Database, "as", "", "`NAME` of its <zodb_db> in zope.conf; by default main in a new site, and otherwise\nthe name of the mirror")
 	rest, status, ok := e.parseMixed(c.set, args, 2, max(2, len(args)))
@@ -52,7 +52,6 @@ func (e env) addDatabase(ctx context.Context, args []string) int {
 func (e env) addBackend(ctx context.Context, args []string) int {
 	c := e.newAddCommand(opening.AddBackend, "DIR", "Adds a backend in DIR, which the server fills while clients work.\n")
 	c.set.StringVar(&c.Role, "role", "", "`ROLE` of the backend: full (the default), async or spare")
-	c.set.StringVar(&c.Bandwidth, "bandwidth", "", "limit an asynchronous backend to `SIZE` per second, such as 20MB")
 	c.set.StringVar(&c.Host, "on", "", "`NAME` of the backend's host in a cluster; by default this host")
 	return c.extend(ctx, args)
 }
@@ -247,7 +246,7 @@ func (c *addCommand) checkEdit(before string) error {
 	if c.cfg.Cluster == nil && c.Kind != opening.AddBackup {
 		backends := c.mirror().Members
 		known := sharedFileSystems(backends[:len(backends)-len(c.Dirs)])
-		for _, text := range slices.Concat(sharedFileSystems(backends)[len(known):], ignoredDatabases(c.Dirs)) {
+		for _, text := range sharedFileSystems(backends)[len(known):] {
 			printLine(c.stderr, "warning: %s", text)
 		}
 	}
@@ -293,7 +292,7 @@ func (c *addCommand) reportUncertain(err error) int {
 // printClusterSteps prints a command for the other hosts that has no default which depends on the host.
 func (c *addCommand) printClusterSteps() {
 	words := []string{"add", c.Kind}
-	values := []string{"-mirror", c.Mirror, "-name", c.Name, "-on", c.Host, "-role", c.Role, "-bandwidth", c.Bandwidth, "-key-file", c.KeyFile}
+	values := []string{"-mirror", c.Mirror, "-name", c.Name, "-on", c.Host, "-role", c.Role, "-key-file", c.KeyFile}
 	if c.Kind == opening.AddDatabase {
 		words, values = append(words, c.Mirror), []string{"-site", c.Site, "-as", c.Database}
 	}

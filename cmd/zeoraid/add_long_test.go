@@ -86,9 +86,9 @@ func TestAddExtendsARunningServer(t *testing.T) {
 	other.expectUnchanged(exitFindings, "holds the backup of a mirror", "add backup "+s.dir+"/archive -key-file "+s.dir+"/key")
 	other.expectUnchanged(exitFindings, "new", "add backup "+s.dir+"/archive -key-file DIR/new")
 	other.expectUnchanged(exitFindings, "must be empty", "add backend "+s.dir+"/a")
-	other.expectUnchanged(exitFindings, "only the first directory", "add database copy DIR/new "+s.dir+"/a")
-	writeText(t, other.dir+"/bare/Data.fs", readText(t, s.dir+"/a/Data.fs"))
-	other.expectUnchanged(exitFindings, "has no blobs beside it", "add database copy DIR/bare DIR/new")
+	other.expectUnchanged(exitFindings, "must be empty", "add database copy "+s.dir+"/a DIR/new")
+	writeText(t, other.dir+"/shop-state/membership.json", readText(t, s.dir+"/shop-state/membership.json"))
+	other.expectUnchanged(exitFindings, "an earlier database", "add database shop DIR/new DIR/b2")
 }
 
 func TestAddLeavesTheFileAfterARefusal(t *testing.T) {
@@ -112,8 +112,7 @@ func TestAddLeavesTheFileAfterARefusal(t *testing.T) {
 	}
 	locked.Close()
 
-	writeText(t, s.dir+"/broken/Data.fs", strings.Repeat("no database", 10))
-	must(t, os.Mkdir(s.dir+"/broken/blobs", 0o700))
+	writeText(t, s.dir+"/broken/Data.fs", "junk")
 	s.expectUnchanged(exitFindings, "is as before", "add database shop DIR/broken DIR/empty")
 	must(t, os.Remove(s.dir+"/broken/Data.fs"))
 	s.expect(exitClean, "add storage shop", "add database shop DIR/broken DIR/empty")

@@ -8,9 +8,9 @@ type Addition struct {
 	// Places has the absolute directory of each new backend, or the URL of the archive.
 	Places []string
 
-	Site, Database        string // of a database; empty for the defaults
-	Host, Role, Bandwidth string // of a backend; empty for the defaults
-	KeyFile               string // of a backup; empty for no encryption
+	Site, Database string // of a database; empty for the defaults
+	Host, Role     string // of a backend; empty for the defaults
+	KeyFile        string // of a backup; empty for no encryption
 }
 
 // The kinds of an [Addition].
@@ -26,9 +26,8 @@ type Edit struct {
 	Insertions []Insertion
 	// Text is the edited file. It is empty if there is an Obstacle, which is the reason to edit the file by hand.
 	Text, Obstacle string
-	// Dirs has the directories of the new backends on this host, and StateDir that of a new database.
-	Dirs     []string
-	StateDir string
+	// Dirs has the directories of the new backends on this host.
+	Dirs []string
 }
 
 // Insertion is a block of lines, and the line that it follows.
