@@ -1,4 +1,4 @@
-# Shortcuts for the checks in .ci/run; docs/testing.md describes them.
+# Shortcuts for the checks in .ci/run; docs/develop/testing.md describes them.
 .PHONY: build test lint check campaigns mutants dist
 
 # The settings of a release and of .ci/run, so that all of them share one build cache.

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
-// The commit protocol (rules C1-C8 in docs/rules.md). I is the in-sync set and W the write quorum.
+// The commit protocol (rules C1-C8 in docs/develop/rules.md). I is the in-sync set and W the write quorum.
 //
 //	Begin, Store, ...
 //	  Collect the operations in an opLog. No lock is held.

@@ -24,7 +24,7 @@
 //
 // # Where to start
 //
-// Most programs need only ten types. docs/library.md is a guide with code.
+// Most programs need only ten types. docs/guide/library.md is a guide with code.
 //
 //   - [Config] lists each [Backend], and [Open] returns the [Mirror].
 //   - [Storage] is the interface of a mirror and of a single backend, so code works with either.
@@ -105,6 +105,6 @@
 //
 // # Reading the code
 //
-// docs/internals.md describes the source files. docs/rules.md defines the safety rules
+// docs/develop/internals.md describes the source files. docs/develop/rules.md defines the safety rules
 // that comments cite by names such as C4 or K1.
 package raidstorage

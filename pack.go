@@ -22,7 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
+// Packing a mirror (rules K1-K9 and V6 in docs/develop/rules.md).
 //
 // A pack does not commute with commits, so the garbage is determined once, at one position in the
 // commit order: the cut. A native backend is a GarbageFinder, which can pack by a garbage set that

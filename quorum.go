@@ -65,7 +65,7 @@ func (m *Mirror) adjustQuorumsLocked(was, now *membership) {
 }
 
 // With Config.CountStale, stale backends that are reachable count toward the start quorum
-// (docs/rules.md, S14). Every backend in the membership record has all acknowledged commits, so
+// (docs/develop/rules.md, S14). Every backend in the membership record has all acknowledged commits, so
 // one of them is enough to resync the others, and commits still wait for the write quorum.
 //
 // The quorum is not simply lowered to one: a leader that is cut off from all other hosts would

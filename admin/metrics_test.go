@@ -17,11 +17,11 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// TestTheManualListsEveryMetric checks that docs/metrics.md names each metric once, and no other,
+// TestTheManualListsEveryMetric checks that docs/reference/metrics.md names each metric once, and no other,
 // and that each metric has a description.
 func TestTheManualListsEveryMetric(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../docs/metrics.md")
+	page, err := os.ReadFile("../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,11 +37,11 @@ func TestTheManualListsEveryMetric(t *testing.T) {
 		if m := fields.FindStringSubmatch(desc.String()); m == nil {
 			t.Errorf("no name and description in %v", desc)
 		} else if n := strings.Count(string(page), "`"+m[1]+"`"); n != 1 {
-			t.Errorf("docs/metrics.md names %s %d times, want once", m[1], n)
+			t.Errorf("docs/reference/metrics.md names %s %d times, want once", m[1], n)
 		}
 	}
 	if names := strings.Count(string(page), "`zeoraid_"); names != metrics {
-		t.Errorf("docs/metrics.md lists %d metrics, want %d", names, metrics)
+		t.Errorf("docs/reference/metrics.md lists %d metrics, want %d", names, metrics)
 	}
 }
 

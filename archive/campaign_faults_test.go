@@ -23,7 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// objectKind classifies an object by its key, as docs/archive-format.md does.
+// objectKind classifies an object by its key, as docs/develop/archive-format.md does.
 func objectKind(key string) string {
 	key = originalOf(key)
 	switch dir, _, _ := strings.Cut(key, "/"); {

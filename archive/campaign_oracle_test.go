@@ -1,7 +1,7 @@
 package archive_test
 
 // The oracle of the damage campaign. It knows the journal of the commits, which objects are damaged,
-// and the keys and documents of docs/archive-format.md. It shares no code with the archive.
+// and the keys and documents of docs/develop/archive-format.md. It shares no code with the archive.
 
 import (
 	"bytes"

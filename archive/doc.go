@@ -17,7 +17,7 @@
 //     state, or packing transactions that were not archived, starts a new timeline. The old one
 //     stays restorable until it expires.
 //
-// docs/archive-format.md specifies the stored objects.
+// docs/develop/archive-format.md specifies the stored objects.
 //
 // # Deletion
 //

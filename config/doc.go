@@ -28,6 +28,6 @@
 //	  address 127.0.0.1:8180
 //	</admin>
 //
-// docs/configuration.md lists their keys, the keys added to <zeo>, and the parts of ZEO's schema that
+// docs/reference/configuration.md lists their keys, the keys added to <zeo>, and the parts of ZEO's schema that
 // are rejected. Settings that are accepted but have no effect are reported in [Config.Warnings].
 package config

@@ -102,7 +102,7 @@ func faultCases() []faultCase {
 			}},
 		{name: "import", template: atEnd, text: "%import relstorage",
 			want: one(`zeo.conf:6: %import of the unknown package "relstorage"; ` +
-				"only Python can load it, so remove the line and the package's sections (see docs/moving.md); " +
+				"only Python can load it, so remove the line and the package's sections (see docs/guide/moving.md); " +
 				"valid choices: gocept.zeoraid, ZEO, ZODB, zdaemon, ZConfig.components.logger, zc.zlibstorage")},
 		{name: "section misspelled", template: atEnd, text: "<filestorge 2>\npath Data.fs\n</filestorge>",
 			want: one("zeo.conf:6: unknown section <filestorge> in the file; did you mean filestorage?")},

@@ -74,7 +74,7 @@ func Generate(s Setup) (*Generated, error) {
 		return nil, err
 	}
 	g.findNeighbors()
-	g.comment("Configuration of zeoraid. All keys: man zeoraid.conf, or docs/configuration.md.")
+	g.comment("Configuration of zeoraid. All keys: man zeoraid.conf, or docs/reference/configuration.md.")
 	g.comment("After an edit, validate it with \"zeoraid check -config FILE\".")
 	g.servers()
 	if g.From == "" {

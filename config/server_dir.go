@@ -221,7 +221,7 @@ func (c *Config) renamedMirror(name string, m *Mirror) string {
 		case !sameBackend || n.Mirror == name:
 		case c.Cluster != nil:
 			return fmt.Sprintf("mirror %s has the backends of mirror %s, and a cluster finds the membership record by that name; keep the name, "+
-				`or follow "Rename a database" in docs/operating.md: stop all hosts while all backends are in sync, and delete %s on each`,
+				`or follow "Rename a database" in docs/setups/sites.md: stop all hosts while all backends are in sync, and delete %s on each`,
 				name, plaintext.Line(n.Mirror), plaintext.Line(absolute(filepath.Join(dir, serverNoteName))))
 		case hasRecord(dir):
 			return fmt.Sprintf("mirror %s has the backends of mirror %s, but not its membership record; to rename that mirror, set: state-dir %s",

@@ -267,7 +267,7 @@ func (p *parser) importPackage(arg string) {
 	if slices.Contains(known, name) || name == "tempstorage" { // never suggested: it does not keep data
 		return
 	}
-	const advice = "only Python can load it, so remove the line and the package's sections (see docs/moving.md)"
+	const advice = "only Python can load it, so remove the line and the package's sections (see docs/guide/moving.md)"
 	p.loader.faults.unknown(p.pos(), fmt.Sprintf("%%import of the unknown package %s; %s", quote(name), advice), name, known)
 }
 

@@ -72,7 +72,7 @@ func wantLoad(t *testing.T, s storage.Storage, oid storage.OID, want string) {
 	}
 }
 
-// This test covers the table of file systems in docs/guarantees.md.
+// This test covers the table of file systems in docs/reference/guarantees.md.
 func TestFinishOnADiskThatFillsAfterTheVote(t *testing.T) {
 	for _, c := range []struct {
 		kind, copied string

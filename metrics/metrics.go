@@ -1,6 +1,6 @@
 // Package metrics reports a mirror and its backups to Prometheus, for a program that has its own registry.
 //
-// The metrics have the names and labels of those of the zeoraid server, which docs/metrics.md describes.
+// The metrics have the names and labels of those of the zeoraid server, which docs/reference/metrics.md describes.
 // Those of disk space, scheduled packs, ZEO clients and clusters need package admin.
 package metrics
 

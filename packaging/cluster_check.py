@@ -1,4 +1,4 @@
-"""Follows docs/cluster.md with the Debian package, commits through a failover, and restores.
+"""Follows docs/guide/cluster.md with the Debian package, commits through a failover, and restores.
 
     cluster_check.py ROOT PACKAGE
 
@@ -24,7 +24,7 @@ import ZODB
 import ZODB.config
 from ZODB.POSException import POSError
 
-PAGE = Path(__file__).parent.parent / "docs" / "cluster.md"
+PAGE = Path(__file__).parent.parent / "docs" / "guide" / "cluster.md"
 TIMEOUT = 120
 HEALTHY = "optimal: mirror 1: 2 of 2 backends in sync; led by .*standing by: "
 FILES = ("zeoraid.conf", "zeoraid.token", "zeoraid.secret")

@@ -47,7 +47,7 @@ func (b *build) buildDocs() error {
 		}
 		b.add(f.path, []byte(text))
 	}
-	page, err := os.ReadFile(filepath.Join(b.root, "docs", "configuration.md"))
+	page, err := os.ReadFile(filepath.Join(b.root, "docs", "reference", "configuration.md"))
 	if err != nil {
 		return err
 	}
@@ -73,12 +73,12 @@ func (b *build) buildDocs() error {
 // becomes text that names the file.
 func (b *build) addDocuments() error {
 	source := os.DirFS(b.root)
-	names, err := fs.Glob(source, "docs/*")
+	names, err := fs.Glob(source, "docs/*/*")
 	if err != nil {
 		return err
 	}
-	names = append(names, "README.md", "CHANGELOG.md", "SECURITY.md", "internal/zeo/readahead/README.md",
-		monitoring+"alerts.yml", monitoring+"dashboard.json", monitoring+"mail.sh")
+	names = append(names, "docs/README.md", "README.md", "CHANGELOG.md", "SECURITY.md",
+		"internal/zeo/readahead/README.md", monitoring+"alerts.yml", monitoring+"dashboard.json", monitoring+"mail.sh")
 	codeOrLink := regexp.MustCompile("(?s)```.*?```|`[^`]*`|" + `\[([^][]*)\]\(([^)#]+)[^)]*\)`)
 	for _, name := range names {
 		data, err := fs.ReadFile(source, name)

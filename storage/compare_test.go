@@ -23,7 +23,7 @@ import (
 )
 
 // This file measures View and Transact on a mirror of two files, in turn with bbolt on one file. Both
-// make each commit durable before they return. docs/performance.md has the results.
+// make each commit durable before they return. docs/reference/performance.md has the results.
 //
 //	go test -tags compare -count 1 -v ./storage -run SpeedOf
 

@@ -79,7 +79,7 @@
 //
 // Implement [Storage], [Txn] and any optional interfaces that apply, and check the result with
 // storagetest.Run and storagetest.RunMirrored. A mirror opens the storage through a [Backend] value.
-// examples/minimal is a complete backend, and docs/library.md lists what a durable one must add.
+// examples/minimal is a complete backend, and docs/guide/library.md lists what a durable one must add.
 //
 // To compress or encrypt records, use raidstorage.WithCodec. To add other behavior to an existing
 // storage, embed a [Forwarder].

@@ -208,8 +208,8 @@ func (tx *Tx) read(ctx context.Context, oid OID) (rev Revision, _ error) {
 // a ZEO client, that takes a request for each object that Put replaces. To remove a blob, call
 // [Tx.Delete] before Put. If the storage was opened without its blobs, replacing the record of a ZODB
 // blob fails the commit with an [*UnsupportedError]. The commit fails with an [*InvalidError] if the file
-// of a ZODB blob is lost, or if data is the record of a ZODB blob and there is no blob to keep. Only its
-// file shows that any other record has a blob, so Put keeps no blob that the storage cannot see.
+// of a ZODB blob is lost, or if data is the record of a ZODB blob and there is no blob to keep. A file that
+// was opened without its blobs also refuses any other record whose blob its checksums list.
 // Replacing an object fails while the storage returns errors for its blobs, as with wrong permissions.
 func (tx *Tx) Put(oid OID, data []byte) error {
 	if tx.writable() && len(data) == 0 {
@@ -246,8 +246,8 @@ const guessAfter = 64
 // Nothing refers to the new object, so the ordinary pack of a ZODB site removes it if data is a ZODB
 // pickle, or if Python's server packs. While the record is newer than the pack time, other data fails that pack.
 // Either use a database that is packed without [PackOptions.GC], and record the oid in an object with
-// a fixed oid, or store the data in an object that the site already refers to. The examples of package
-// raidstorage show both.
+// a fixed oid, or store the data in an object that the site already refers to. Package kv stores
+// data that such a pack keeps.
 func (tx *Tx) Create(data []byte) (OID, error) {
 	for tx.writable() {
 		var oids []OID

@@ -48,7 +48,7 @@ func wantLine(t *testing.T, lines []string, pattern string) {
 
 func TestManualFindsWhyTheSiteWasSlow(t *testing.T) {
 	t.Parallel()
-	step := manual.Find(t, "diagnosing.md", "journalctl")
+	step := manual.Find(t, "guide/diagnosing.md", "journalctl")
 	synctest.Test(t, func(t *testing.T) {
 		m := storagetest.NewMirror(t, "first", "second")
 		s := serveOnPipes(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": m.Mirror}})

@@ -189,7 +189,7 @@ func TestPloneSiteReadsAsInPython(t *testing.T) {
 		t.Run("codec", func(t *testing.T) { checkJSON(t, rows) })
 	})
 	t.Run("guide", func(t *testing.T) {
-		step := manual.Find(t, "library.md", "go run ./examples/page")
+		step := manual.Find(t, "guide/library.md", "go run ./examples/page")
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", strings.Replace(step.Text, "var/Data.fs", `"$0"`, 1), path)
 		cmd.Dir, cmd.Stderr = "..", t.Output()
 		out, err := cmd.Output()

@@ -253,7 +253,7 @@ func TestInitConvertsAMirrorToACluster(t *testing.T) {
 	s := newGrowingSite(t)
 	s.expect(exitClean, "", "add backup DIR/archive -key-file DIR/key")
 	addKey(t, s.conf, "<raidstorage 1>", "read-policy least-latency")
-	step := manual.Find(t, "cluster-operations.md", "zeoraid init -from").WithoutOutput()
+	step := manual.Find(t, "guide/cluster-operations.md", "zeoraid init -from").WithoutOutput()
 	step.Text = strings.ReplaceAll(step.Text, " \\\n", " ")
 	site := exampleSite{t, []string{"/etc/zeoraid/zeoraid.conf", s.conf + " -config " + s.dir + "/new/zeoraid.conf"}}
 	if status, out := site.try(step.Text); status != exitFindings || !strings.Contains(out, "membership record") {

@@ -64,8 +64,8 @@ func TestManualCopiesALiveArchiveFromAnotherAccount(t *testing.T) {
 	site := exampleSite{t, []string{"/mnt/backup", a.dir, "/mnt/offsite/site", a.dir + "/offsite", "/etc/zeoraid", a.dir,
 		"chgrp -R backup", fmt.Sprint("chgrp -R ", archiveReaders)}}
 	a.upload("077")
-	a.run(0, nil, site.local(manual.Find(t, "backup.md", "chgrp").Text))
-	step, out := manual.Find(t, "backup.md", "rsync"), ""
+	a.run(0, nil, site.local(manual.Find(t, "setups/archives.md", "chgrp").Text))
+	step, out := manual.Find(t, "setups/archives.md", "rsync"), ""
 	for range 2 { // the first copy, and an update
 		for line := range strings.Lines(site.local(step.Text)) {
 			a.upload("077", archiveReaders)

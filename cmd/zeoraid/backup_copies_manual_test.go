@@ -29,7 +29,7 @@ func TestManualKeepsAMonthlyBackup(t *testing.T) {
 	e := newArchivedExample(t, "key-file /etc/zeoraid/backup.key")
 	e.publish("this month")
 	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7000))
-	e.follow(manual.Find(t, "backup.md", "/mnt/backup/monthly"), exitClean)
+	e.follow(manual.Find(t, "setups/archives.md", "/mnt/backup/monthly"), exitClean)
 	e.publish("later")
 	e.stop()
 	must(t, os.RemoveAll(e.root+"/mnt/backup/site"))
@@ -64,7 +64,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	checkCopiesReportOmittedHistory(t, old, first)
 	checkOvertakenArchiveGetsABase(t, old, minuteTID(12).String())
 	e.replace = []string{"040aa3ca0d1e2f30", first}
-	e.follow(manual.Find(t, "backup.md", "/srv/history"), exitClean)
+	e.follow(manual.Find(t, "setups/archives.md", "/srv/history"), exitClean)
 	runExpecting(t, exitUnknown, "with -dest-key-file", "copy", old, encrypted)
 	e.publish("between the copy and the reload")
 	e.edit("url "+old, "url "+encrypted+"\nkey-file "+key)

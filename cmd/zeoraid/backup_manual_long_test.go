@@ -61,7 +61,8 @@ func TestBackupManual(t *testing.T) {
 	expect(exitClean, "optimal", "zeoraid status -admin", s.admin)
 	expect(exitUnknown, "no backup", "zeoraid backup status", "-admin", s.admin)
 
-	site.with("-name offsite", "-name offsite -admin "+s.admin+" -config "+conf).follow(manual.Find(t, "backup.md", "zeoraid add backup"))
+	add := manual.Find(t, "guide/backup.md", "zeoraid add backup")
+	site.with("-name offsite", "-name offsite -admin "+s.admin+" -config "+conf).follow(add)
 	expect(exitFindings, "already exists", "zeoraid backup init", dir+"/site")
 	stop(syscall.SIGTERM)
 	// The right key replaces a wrong one without a reload.
@@ -77,7 +78,7 @@ func TestBackupManual(t *testing.T) {
 	awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return strings.Contains(b.Reason, "wrong key") })
 	rename("right.key", "backup.key")
 	archived(tids[0])
-	running.repeat(manual.Find(t, "backup.md", "zeoraid backup status -config"))
+	running.repeat(manual.Find(t, "guide/backup.md", "zeoraid backup status -config"))
 	tids = append(tids, commitOne(t, s.zeo, 2))
 	stop(syscall.SIGKILL)
 	stop = serve()
@@ -99,12 +100,12 @@ func TestBackupManual(t *testing.T) {
 	tids = append(tids, commitOne(t, s.zeo, 3), commitOne(t, s.zeo, 4))
 	stop(syscall.SIGTERM) // within the interval, so only the final upload archives these
 
-	site.follow(manual.Find(t, "backup.md", "-dry-run"))
-	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes").WithoutOutput())
-	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt/backup"))
-	site.follow(manual.Find(t, "backup.md", "zeoraid backup verify"))
+	site.follow(manual.Find(t, "setups/archives.md", "-dry-run"))
+	site.follow(manual.Find(t, "setups/archives.md", "-retention 30d -yes").WithoutOutput())
+	site.follow(manual.Find(t, "setups/archives.md", "zeoraid backup status /mnt/backup"))
+	site.follow(manual.Find(t, "setups/archives.md", "zeoraid backup verify"))
 	expect(exitClean, "copied", "zeoraid restore offsite", dir+"/Data.fs", "-blob-dir", dir+"/blobs", "-config", conf)
-	site.follow(manual.Find(t, "backup.md", "Ownership > zeoraid backup adopt"))
+	site.follow(manual.Find(t, "guide/backup.md", "Ownership > zeoraid backup adopt"))
 	expect(exitClean, "restorable", "zeoraid backup status offsite -config", conf)
 	expect(exitUnknown, "needs the name", "zeoraid backup status -config", conf)
 	expect(exitFindings, "encrypted", "zeoraid backup verify", dir+"/site")

@@ -14,7 +14,8 @@ func TestManualCreatesAnArchiveThatASecondKeyOpens(t *testing.T) {
 	dir := t.TempDir()
 	key, public, err := archive.GenerateKey()
 	must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
-	exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "AGE-PUBLIC-KEY", public}}.follow(manual.Find(t, "backup.md", "-recipient").WithoutOutput())
+	step := manual.Find(t, "setups/archives.md", "-recipient").WithoutOutput()
+	exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "AGE-PUBLIC-KEY", public}}.follow(step)
 	expectOutput(t, exitRecovering, "incomplete", "backup", "status", dir+"/site", "-key-file", dir+"/escrow")
 }
 

@@ -15,10 +15,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestBenchCommandsInTheManualWork runs the commands in docs/performance.md.
+// TestBenchCommandsInTheManualWork runs the commands in docs/reference/performance.md.
 func TestBenchCommandsInTheManualWork(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "performance.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "performance.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

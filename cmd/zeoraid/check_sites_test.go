@@ -68,7 +68,7 @@ func TestCheckSuggestsSitesThatCanBePasted(t *testing.T) {
 	t.Parallel()
 	d := newIntranet(t, "shop")
 	out := d.checkWith("", exitClean)
-	manual.Find(t, "configuration.md", "zeoraid check -config sites.conf").Check(out)
+	manual.Find(t, "setups/sites.md", "zeoraid check -config sites.conf").Check(out)
 	d.wantNoAdvice(suggestedSections(out))
 	d.wantAdvice(d.checkWith("", exitClean, "-json"), `"  database catalog 2"`)
 	d.wantAdvice(d.checkWith("<temporarystorage temp/>\n", exitClean), suggestedSections(out)+"# The references of storage temp are unknown")

@@ -17,8 +17,8 @@ func TestDiagnosingManual(t *testing.T) {
 		return
 	}
 	e := newExampleServer(t)
-	e.follow(manual.Find(t, "diagnosing.md", "Usage > zeoraid usage"), exitClean)
-	e.follow(manual.Find(t, "diagnosing.md", "zeoraid usage -oid"), exitClean)
+	e.follow(manual.Find(t, "guide/diagnosing.md", "Usage > zeoraid usage"), exitClean)
+	e.follow(manual.Find(t, "guide/diagnosing.md", "zeoraid usage -oid"), exitClean)
 
 	connect := func(label string) *zeoclient.Storage {
 		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{e.zeo}, Label: label})
@@ -49,7 +49,7 @@ func TestDiagnosingManual(t *testing.T) {
 			t.Fatal("a stale write has not conflicted")
 		}
 	}
-	e.watch(manual.Find(t, "diagnosing.md", "zeoraid conflicts"), exitClean)
+	e.watch(manual.Find(t, "guide/diagnosing.md", "zeoraid conflicts"), exitClean)
 
 	_, err = vote(two, "editor", "/Plone/newsletter/send", serial)
 	must(t, err)
@@ -62,7 +62,8 @@ func TestDiagnosingManual(t *testing.T) {
 		blocked <- err
 	}()
 	// The ids are random, so the test exchanges them for those of the page.
-	list, disconnect := manual.Find(t, "diagnosing.md", "zeoraid clients"), manual.Find(t, "diagnosing.md", "zeoraid disconnect")
+	list := manual.Find(t, "guide/diagnosing.md", "zeoraid clients")
+	disconnect := manual.Find(t, "guide/diagnosing.md", "zeoraid disconnect")
 	id := func(text, label string) string {
 		return regexp.MustCompile(`(?m)^(\w+) +\S+ +` + label + ` `).FindStringSubmatch(text)[1]
 	}
@@ -93,6 +94,6 @@ func TestManualShowsTheHistoryOfATitle(t *testing.T) {
 		page: pageRecord("title", "Opening hours"),
 	})
 	commitRecords(t, c, 1, "Plone editor", "", map[storage.OID]string{page: pageRecord("title", "Winter hours")})
-	step := manual.Find(t, "diagnosing.md", "zeoraid show")
+	step := manual.Find(t, "guide/diagnosing.md", "zeoraid show")
 	step.Check(runExpecting(t, exitClean, "", strings.Fields(strings.Replace(step.Text, "db1:8100", server.zeo, 1))[1:]...))
 }

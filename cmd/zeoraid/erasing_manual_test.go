@@ -119,7 +119,7 @@ func TestErasingManual(t *testing.T) {
 	monthly := emptyArchive(t, e.root+"/mnt/backup/monthly/2026-03", nil)
 	runExpecting(t, exitClean, "", "copy", e.root+"/mnt/backup/main", monthly)
 	wantIn("backup/monthly/")
-	round := manual.Find(t, "erasing.md", "zeoraid pack")
+	round := manual.Find(t, "setups/erasing.md", "zeoraid pack")
 	e.follow(round, exitClean)
 	wantIn("main/Data.fs.old", "main/blobs.old/", "main/Data.fs.tr0.blobs/", "backup/main/base/", "backup/main/blobs/", "backup/catalog/")
 	e.awaitDetails("disk2/zeoraid/main/blobs.old") // the status does not wait long for a measurement
@@ -141,17 +141,17 @@ func TestErasingManual(t *testing.T) {
 	runExpecting(t, exitClean, "/main/blobs.old\n", "usage", e.disk(1)+"/main/Data.fs", "-blob-dir", e.disk(1)+"/main/blobs")
 	e.follow(round, exitClean)
 	e.follow(round, exitClean)
-	e.watch(manual.Find(t, "erasing.md", "zeoraid details"), exitClean)
-	e.follow(manual.Find(t, "erasing.md", "Data.fs.tr*"), exitClean)
+	e.watch(manual.Find(t, "setups/erasing.md", "zeoraid details"), exitClean)
+	e.follow(manual.Find(t, "setups/erasing.md", "Data.fs.tr*"), exitClean)
 	awaitCondition(t, "details without old data", func() bool { return !strings.Contains(e.do("details"), "old data") })
 
-	e.follow(manual.Find(t, "erasing.md", "zeoraid backup init"), exitClean)
+	e.follow(manual.Find(t, "setups/erasing.md", "zeoraid backup init"), exitClean)
 	for _, name := range mirrors {
 		e.edit("/mnt/backup/"+name, "/mnt/backup/new/"+name)
 	}
 	e.do("reload")
-	e.watch(manual.Find(t, "erasing.md", "zeoraid backup status"), exitClean)
-	e.follow(manual.Find(t, "erasing.md", "rm -rf /mnt/backup"), exitClean)
+	e.watch(manual.Find(t, "setups/erasing.md", "zeoraid backup status"), exitClean)
+	e.follow(manual.Find(t, "setups/erasing.md", "rm -rf /mnt/backup"), exitClean)
 	if found := filesWith(t, e.root, secret); len(found) > 0 {
 		t.Errorf("the file is still in %q", found)
 	}
@@ -160,7 +160,7 @@ func TestErasingManual(t *testing.T) {
 	}
 
 	// Only the description is left, until the object that its transaction wrote has changed again.
-	search, file := manual.Find(t, "erasing.md", "grep -rli"), e.disk(1)+"/main/Data.fs"
+	search, file := manual.Find(t, "setups/erasing.md", "grep -rli"), e.disk(1)+"/main/Data.fs"
 	if out := e.follow(search, exitClean); !strings.Contains(out, file+"\n") || strings.Contains(out, "/catalog/") {
 		t.Errorf("the search lists:\n%s", out)
 	}

@@ -1,6 +1,6 @@
 package main
 
-// With -json, every command that cannot do its work prints a jsonFailure; see docs/json.md.
+// With -json, every command that cannot do its work prints a jsonFailure; see docs/reference/commands.md.
 
 import "github.com/zeoraid/raidstorage/admin"
 

@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// jsonRow is what docs/json.md says about a command, and what the test has seen of it.
+// jsonRow is what docs/reference/commands.md says about a command, and what the test has seen of it.
 type jsonRow struct {
 	keys              []string
 	statuses          []int
@@ -28,7 +28,7 @@ type jsonRow struct {
 	succeeded, failed bool
 }
 
-// jsonPage runs commands with -json, and compares them with docs/json.md.
+// jsonPage runs commands with -json, and compares them with docs/reference/commands.md.
 type jsonPage struct {
 	*scriptedServer
 	rows map[string]*jsonRow
@@ -42,7 +42,7 @@ func readJSONPage(s *scriptedServer) jsonPage {
 		}
 		return words
 	}
-	for line := range strings.Lines(readText(s.t, "../../docs/json.md")) {
+	for line := range strings.Lines(readText(s.t, "../../docs/reference/commands.md")) {
 		if !strings.HasPrefix(line, "| `") {
 			continue
 		}
@@ -128,7 +128,7 @@ func (p jsonPage) failure(status int, row, args string) (text string) {
 func TestEveryCommandPrintsTheJSONOfTheManual(t *testing.T) {
 	t.Parallel()
 	p := readJSONPage(newScriptedServer(t, "DIR/zeo"))
-	example := manual.Find(t, "json.md", "-mirror blog")
+	example := manual.Find(t, "reference/commands.md", "-mirror blog")
 	example.Check(p.expect(exitUnknown, "", strings.NewReplacer("zeoraid log", "log", "/etc/zeoraid/zeoraid.conf", "CONF").Replace(example.Text)))
 	p.readServer()
 	p.useFiles()

@@ -14,10 +14,10 @@ import (
 func TestManualBacksUpToABucket(t *testing.T) {
 	d, bucket := t.TempDir(), httptest.NewServer(new(testutil.Bucket))
 	t.Cleanup(bucket.Close)
-	credentials := manual.Find(t, "object-storage.md", "[default]")
-	section := manual.Find(t, "object-storage.md", "<backup offsite>")
-	create := manual.Find(t, "object-storage.md", "zeoraid backup init")
-	restore := manual.Find(t, "object-storage.md", "zeoraid restore").WithoutOutput()
+	credentials := manual.Find(t, "setups/object-storage.md", "[default]")
+	section := manual.Find(t, "setups/object-storage.md", "<backup offsite>")
+	create := manual.Find(t, "setups/object-storage.md", "zeoraid backup init")
+	restore := manual.Find(t, "setups/object-storage.md", "zeoraid restore").WithoutOutput()
 	t.Chdir(d)
 	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_PROFILE"} {
 		t.Setenv(name, "")

@@ -31,7 +31,7 @@ const (
 	exampleLogo    storage.OID = 0x310
 )
 
-// exampleServer is the server of the examples in docs/operating.md and its sibling pages. It runs their
+// exampleServer is the server of the examples in docs/guide/operating.md and its sibling pages. It runs their
 // blocks in a shell on a terminal, so its tests cannot be parallel; see executable.
 type exampleServer struct {
 	*server
@@ -259,17 +259,17 @@ func (e *exampleServer) bypass(disk int, title string) {
 
 func TestOperatingManualChangesBackends(t *testing.T) {
 	e := newExampleServer(t)
-	e.follow(manual.Find(t, "operating.md", "export ZEORAID_CONFIG"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "Check the mirror > zeoraid details"), exitClean)
+	e.follow(manual.Find(t, "guide/operating.md", "export ZEORAID_CONFIG"), exitClean)
+	e.follow(manual.Find(t, "guide/operating.md", "zeoraid details"), exitClean)
 
-	e.add(manual.Find(t, "operating.md", "read-policy least-latency"))
-	e.follow(manual.Find(t, "operating.md", "zeoraid reload -dry-run"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "Apply the change > zeoraid reload"), exitClean)
+	e.add(manual.Find(t, "guide/operating.md", "read-policy least-latency"))
+	e.follow(manual.Find(t, "guide/operating.md", "zeoraid reload -dry-run"), exitClean)
+	e.follow(manual.Find(t, "guide/operating.md", "Apply the change > zeoraid reload"), exitClean)
 
 	before := readText(t, e.conf)
-	e.follow(manual.Find(t, "operating.md", "zeoraid recover -wait third"), exitClean)
+	e.follow(manual.Find(t, "guide/operating.md", "zeoraid recover -wait third"), exitClean)
 	writeText(t, e.conf, before)
-	e.follow(manual.Find(t, "operating.md", "Remove a backend > zeoraid reload"), exitClean)
+	e.follow(manual.Find(t, "guide/operating.md", "Remove a backend > zeoraid reload"), exitClean)
 	runExpecting(t, exitClean, ": clean", "fs", "check", e.disk(3)+"/Data.fs")
 	e.publish("without the third")
 	e.do("verify", "-blobs")
@@ -277,19 +277,19 @@ func TestOperatingManualChangesBackends(t *testing.T) {
 
 func TestOperatingManualCopiesAndForcesABackend(t *testing.T) {
 	e := newExampleServer(t)
-	e.follow(manual.Find(t, "staging.md", "zeoraid disable second"), exitClean)
-	e.follow(manual.Find(t, "staging.md", "mkdir /srv/staging"), exitClean)
-	e.follow(manual.Find(t, "staging.md", "zeoraid recover -wait second"), exitClean)
-	e.follow(manual.Find(t, "staging.md", "zeoraid fs check"), exitClean)
-	audit := manual.Find(t, "security.md", "grep msg=audit")
+	e.follow(manual.Find(t, "setups/staging.md", "zeoraid disable second"), exitClean)
+	e.follow(manual.Find(t, "setups/staging.md", "mkdir /srv/staging"), exitClean)
+	e.follow(manual.Find(t, "setups/staging.md", "zeoraid recover -wait second"), exitClean)
+	e.follow(manual.Find(t, "setups/staging.md", "zeoraid fs check"), exitClean)
+	audit := manual.Find(t, "guide/security.md", "grep msg=audit")
 	_, lines := e.terminal(audit.Text)
 	audit.Check(regexp.MustCompile(` user=\S+`).ReplaceAllString(lines, " user=root")) // any user can run the tests
 
 	e.stop()
-	e.follow(manual.Find(t, "operating.md", "Stop the server > journalctl"), exitClean)
+	e.follow(manual.Find(t, "guide/operating.md", "Stop the server > journalctl"), exitClean)
 	e.bypass(1, "chosen")
 	e.bypass(2, "discarded")
-	e.follow(manual.Find(t, "operating.md", "-force 1/first"), exitClean)
+	e.follow(manual.Find(t, "guide/runbooks.md", "-force 1/first"), exitClean)
 	e.start()
 	e.awaitDetails("mirror 1: optimal")
 	e.wantNews("chosen")
@@ -297,7 +297,7 @@ func TestOperatingManualCopiesAndForcesABackend(t *testing.T) {
 
 func TestOperatingManualSecuresTheAdminAPI(t *testing.T) {
 	e := newExampleServer(t)
-	create := manual.Find(t, "security.md", "Require a token > /dev/urandom")
+	create := manual.Find(t, "guide/security.md", "Require a token > /dev/urandom")
 	e.follow(create, exitClean)
 	token := readText(t, e.root+"/etc/zeoraid/token")
 	if status, _ := e.terminal(create.Text); status == exitClean || readText(t, e.root+"/etc/zeoraid/token") != token {
@@ -311,23 +311,23 @@ func TestOperatingManualSecuresTheAdminAPI(t *testing.T) {
 		_, address, _ = strings.Cut(e.admin, "://")
 		return address
 	}
-	address := restart(manual.Find(t, "security.md", "address 127.0.0.1:8180"))
-	e.follow(manual.Find(t, "security.md", "Require a token > zeoraid check -config"), exitClean)
+	address := restart(manual.Find(t, "guide/security.md", "address 127.0.0.1:8180"))
+	e.follow(manual.Find(t, "guide/security.md", "Require a token > zeoraid check -config"), exitClean)
 	e.replace = []string{"127.0.0.1:8180", address}
-	e.follow(manual.Find(t, "security.md", "ZEORAID_CONFIG= zeoraid"), exitUnknown)
+	e.follow(manual.Find(t, "guide/security.md", "ZEORAID_CONFIG= zeoraid"), exitUnknown)
 
 	certificate := testutil.NewCertificate(t, x509.Certificate{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}, nil)
 	certificate.Write(t, e.root+"/etc/zeoraid/admin.pem", e.root+"/etc/zeoraid/admin.key")
 	writeText(t, e.root+"/ca.pem", readText(t, e.root+"/etc/zeoraid/admin.pem"))
-	e.replace = []string{"db1.example.org:8180", restart(manual.Find(t, "security.md", "Use HTTPS > <ssl>"))}
-	e.follow(manual.Find(t, "security.md", "-ssl-authenticate ca.pem"), exitClean)
+	e.replace = []string{"db1.example.org:8180", restart(manual.Find(t, "setups/certificates.md", "Use HTTPS > <ssl>"))}
+	e.follow(manual.Find(t, "setups/certificates.md", "-ssl-authenticate ca.pem"), exitClean)
 }
 
 func TestOperatingManualAddsAndRemovesADatabase(t *testing.T) {
 	e := newExampleServer(t)
 	before := readText(t, e.conf)
-	e.follow(manual.Find(t, "operating.md", "zeoraid add database"), exitClean)
-	shown := e.localize(manual.Find(t, "operating.md", "<raidstorage shop>").Text)
+	e.follow(manual.Find(t, "guide/operating.md", "zeoraid add database"), exitClean)
+	shown := e.localize(manual.Find(t, "guide/operating.md", "<raidstorage shop>").Text)
 	must(t, manual.Match(shown, strings.TrimPrefix(readText(t, e.conf), before)))
 	e.do("verify", "-mirror", "shop")
 	writeText(t, e.conf, before)

@@ -18,15 +18,15 @@ func TestPackingManual(t *testing.T) {
 	e := newExampleServer(t)
 	e.publish("recent")
 	e.publish("newest")
-	e.follow(manual.Find(t, "packing.md", "zeoraid pack -days 7 -dry-run"), exitClean)
-	e.follow(manual.Find(t, "packing.md", "Pack the mirror > zeoraid pack"), exitClean)
+	e.follow(manual.Find(t, "guide/packing.md", "zeoraid pack -days 7 -dry-run"), exitClean)
+	e.follow(manual.Find(t, "guide/packing.md", "Pack now > zeoraid pack"), exitClean)
 	if log := readText(t, e.disk(2)+"/Data.fs"); strings.Contains(log, "draft") || !strings.Contains(log, "recent text") {
 		t.Error("the pack has not kept exactly the history of the last week")
 	}
 
-	e.add(manual.Find(t, "packing.md", "pack-schedule sun"))
-	e.follow(manual.Find(t, "packing.md", "Scheduled packs > zeoraid reload"), exitClean)
-	e.watch(manual.Find(t, "packing.md", "Scheduled packs > zeoraid details"), exitClean)
+	e.add(manual.Find(t, "guide/packing.md", "pack-schedule sun"))
+	e.follow(manual.Find(t, "guide/packing.md", "Scheduled packs > zeoraid reload"), exitClean)
+	e.watch(manual.Find(t, "guide/packing.md", "Scheduled packs > zeoraid details"), exitClean)
 }
 
 func TestPackingManualIgnoresABrokenBackup(t *testing.T) {
@@ -34,7 +34,7 @@ func TestPackingManualIgnoresABrokenBackup(t *testing.T) {
 	e.edit("</raidstorage>", "<backup offsite>\nurl "+e.root+"/mnt/backup\n</backup>\n</raidstorage>") // no archive is there
 	e.stop()
 	e.start()
-	e.follow(manual.Find(t, "packing.md", "-ignore-backup"), exitClean)
+	e.follow(manual.Find(t, "guide/packing.md", "-ignore-backup"), exitClean)
 	if strings.Contains(readText(t, e.disk(1)+"/Data.fs"), "draft") {
 		t.Error("the old revisions are still there")
 	}
@@ -45,9 +45,9 @@ func TestPackingManualAfterTheClockWasAhead(t *testing.T) {
 	ahead := int(time.Now().AddDate(10, 0, 0).Sub(minuteTID(0).Time()).Minutes())
 	commitRecords(t, client(t, e.zeo), ahead, "editor", "/Plone/news/edit", map[storage.OID]string{exampleNews: exampleNewsRecord("ahead")})
 	e.publish("noted")
-	out := e.follow(manual.Find(t, "packing.md", "After the clock was ahead > zeoraid details"), exitClean)
+	out := e.follow(manual.Find(t, "reference/packs.md", "After the clock was ahead > zeoraid details"), exitClean)
 	e.publish("later")
-	pack := manual.Find(t, "packing.md", "zeoraid pack -to")
+	pack := manual.Find(t, "reference/packs.md", "zeoraid pack -to")
 	tid := regexp.MustCompile(`\b[0-9a-f]{16}\b`)
 	e.replace = []string{tid.FindString(pack.Text), tid.FindString(out)}
 	e.follow(pack, exitClean)
@@ -68,7 +68,7 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 	orphan := e.logoFile(1, 5)
 	must(t, os.WriteFile(orphan, []byte("rolled back"), 0o400))
 
-	list := manual.Find(t, "packing.md", "Orphaned blobs > zeoraid fs check")
+	list := manual.Find(t, "reference/packs.md", "Orphaned blobs > zeoraid fs check")
 	for range 2 { // the second pack has nothing to remove
 		want := "backend first: orphaned blobs kept in " + e.disk(1) + "/blobs: 1; to list them, run: " + e.localize(list.Text)
 		if _, out := e.terminal("zeoraid pack"); !strings.Contains(out, want) || strings.Contains(out, "backend second") ||
@@ -80,7 +80,7 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 		t.Errorf("the details invite a deletion:\n%s", out)
 	}
 	e.follow(list, exitClean)
-	remove := manual.Find(t, "packing.md", "--remove-files")
+	remove := manual.Find(t, "reference/packs.md", "--remove-files")
 	e.follow(remove, exitClean)
 	e.follow(remove, 1) // pasted again, it keeps the tar file
 	if _, out := e.terminal("zeoraid pack && zeoraid verify -blobs"); strings.Contains(out, "warning") || strings.Contains(out, "orphaned") {
@@ -122,7 +122,7 @@ func TestPackWithoutATimeNeedsAnAnswerOnAMirrorWithARetention(t *testing.T) {
 
 func TestPackBeyondTheRetentionWarns(t *testing.T) {
 	const logged = `level=WARN msg="pack goes beyond pack-retention"`
-	warning := strings.TrimSpace(manual.Find(t, "packing.md", "warning: the pack goes beyond").Text)
+	warning := strings.TrimSpace(manual.Find(t, "guide/packing.md", "warning: the pack goes beyond").Text)
 	text := strings.TrimPrefix(warning, "warning: ")
 	e := newExampleServer(t)
 	e.publish("recent")

@@ -207,7 +207,7 @@ func TestManualOnGoingBackInTime(t *testing.T) {
 	revert()
 	s.start()
 	awaitWarning()
-	accept := manual.Find(t, "restore.md", "The server has gone back in time > backup adopt")
+	accept := manual.Find(t, "setups/snapshots.md", "The server has gone back in time > backup adopt")
 	runExpecting(t, exitClean, "this accepts the loss of commits", append(s.args(accept.Text), "-yes")...)
 	awaitHealthy()
 	commitTo(t, s.server.zeo, "1", 1002)

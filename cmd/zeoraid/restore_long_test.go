@@ -51,16 +51,16 @@ func TestLogOfEveryKindOfSource(t *testing.T) {
 	runExpecting(t, 3, "-since is later than -until", "log", d+"/a.fs", "-since", "1h", "-until", "2h")
 }
 
-// TestManualFindsCopiesAndRestores runs the commands of docs/restore-reference.md, and restores a stopped
+// TestManualFindsCopiesAndRestores runs the commands of docs/reference/recovery.md, and restores a stopped
 // mirror that was packed after the mistake.
 func TestManualFindsCopiesAndRestores(t *testing.T) {
 	d := t.TempDir()
-	search := manual.Find(t, "restore.md", "-since 10:30")
-	unlinked := manual.Find(t, "restore.md", "db1:8100 -unlinked")
-	toFile := manual.Find(t, "restore-reference.md", "-dest-blob-dir").WithoutOutput()
-	toArchive := manual.Find(t, "restore-reference.md", "copy db1:8100 /mnt").WithoutOutput()
-	toServer := manual.Find(t, "restore-reference.md", "-follow")
-	restoreFile := manual.Find(t, "restore.md", "restored.fs")
+	search := manual.Find(t, "guide/restore.md", "-since 10:30")
+	unlinked := manual.Find(t, "guide/restore.md", "db1:8100 -unlinked")
+	toFile := manual.Find(t, "reference/recovery.md", "-dest-blob-dir").WithoutOutput()
+	toArchive := manual.Find(t, "reference/recovery.md", "copy db1:8100 /mnt").WithoutOutput()
+	toServer := manual.Find(t, "reference/recovery.md", "-follow")
+	restoreFile := manual.Find(t, "guide/restore.md", "restored.fs")
 	t.Chdir(d)
 	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage first>\npath %s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n"+
 		"</filestorage>\n<filestorage second>\npath %[1]s/second.fs\nblob-dir %[1]s/second\n</filestorage>\n</raidstorage>\n", d)

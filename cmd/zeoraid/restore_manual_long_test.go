@@ -14,9 +14,9 @@ func TestManualRestoresBehindAPackAndTakesThatBack(t *testing.T) {
 	t.Parallel()
 	s := newDamagedSite(t)
 	s.do("pack", "-to", minuteTID(50).String())
-	s.follow(manual.Find(t, "restore.md", "1. Preview the restore > zeoraid restore"))
+	s.follow(manual.Find(t, "guide/restore.md", "1. Preview the restore > zeoraid restore"))
 	s.wantFolder(false)
-	result := s.follow(manual.Find(t, "restore.md", "2. Apply the restore > zeoraid restore"))
+	result := s.follow(manual.Find(t, "guide/restore.md", "2. Apply the restore > zeoraid restore"))
 	awaitCommitAfter(t, s.server.zeo, s.last)
 	s.wantFolder(true)
 	s.checkTheResult()
@@ -25,7 +25,7 @@ func TestManualRestoresBehindAPackAndTakesThatBack(t *testing.T) {
 	if out := s.do("restore", "-from", saved); !strings.Contains(out, "restores  saved history "+saved) {
 		t.Errorf("the saved history cannot be selected:\n%s", out)
 	}
-	back := manual.Find(t, "restore.md", "-at 040c5ed2a1b2c3d4")
+	back := manual.Find(t, "guide/restore.md", "-at 040c5ed2a1b2c3d4")
 	if !strings.HasSuffix(result, s.local(back.Text)) {
 		t.Errorf("the manual does not continue with the printed command:\n%s", result)
 	}
@@ -43,8 +43,8 @@ func TestManualReplacesALostServer(t *testing.T) {
 	last := commitOne(t, s.server.zeo, 20)
 	s.stop()
 	must(t, os.RemoveAll(s.dir+"/var"), os.Mkdir(s.dir+"/var", 0o700))
-	s.follow(manual.Find(t, "restore.md", "2. Preview the replacement > zeoraid restore"))
-	s.follow(manual.Find(t, "restore.md", "3. Download the database > zeoraid restore"))
+	s.follow(manual.Find(t, "guide/restore.md", "2. Preview the replacement > zeoraid restore"))
+	s.follow(manual.Find(t, "guide/restore.md", "3. Download the database > zeoraid restore"))
 	s.start()
 	wantOne(t, s.server.zeo, 20, last)
 	s.checkTheResult()
@@ -72,6 +72,6 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 		t.Error("the replaced server accepts a commit")
 	}
 	expectOutput(t, exitFindings, "has been replaced", "status", "-admin", s.server.admin)
-	s.follow(manual.Find(t, "restore.md", "If the old server returns > zeoraid backup adopt").WithoutOutput())
+	s.follow(manual.Find(t, "guide/restore.md", "If the old server returns > zeoraid backup adopt").WithoutOutput())
 	awaitCondition(t, "a commit after the adoption", func() bool { return tryCommit(t, s.server.zeo, 20) == nil })
 }

@@ -58,7 +58,7 @@ func (e exampleSite) interrupt(step *manual.Step) {
 	<-done
 }
 
-// damagedSite is the running server of docs/restore.md, with the database of siteWithDeletedFolder.
+// damagedSite is the running server of docs/guide/restore.md, with the database of siteWithDeletedFolder.
 type damagedSite struct {
 	exampleSite
 	dir    string
@@ -79,7 +79,8 @@ func newDamagedSite(t *testing.T) *damagedSite {
 		conf += fmt.Sprintf("<filestorage %s>\npath /var/lib/zeoraid/%[1]s/Data.fs\nblob-dir /var/lib/zeoraid/%[1]s/blobs\n</filestorage>\n", name)
 		must(t, os.MkdirAll(dir+"/var/"+name, 0o700))
 	}
-	conf += strings.Replace(manual.Find(t, "restore.md", "<backup offsite>").Text, "</", shortClaim+"\n</", 1) + "</raidstorage>\n"
+	section := manual.Find(t, "setups/containers.md", "<backup offsite>").Text
+	conf += strings.Replace(section, "</", shortClaim+"\n</", 1) + "</raidstorage>\n"
 	must(t, os.Mkdir(dir+"/etc", 0o700), os.MkdirAll(dir+"/mnt/site", 0o700), os.WriteFile(dir+"/etc/zeoraid.conf", []byte(s.local(conf)), 0o600),
 		siteWithDeletedFolder(t, dir+"/var/first/Data.fs", dir+"/var/first/blobs").Close())
 	s.do("backup", "init", "offsite")
@@ -134,7 +135,7 @@ func (s *damagedSite) wantFolder(present bool) {
 
 func (s *damagedSite) checkTheResult() {
 	s.t.Helper()
-	status := manual.Find(s.t, "restore.md", "zeoraid status")
+	status := manual.Find(s.t, "guide/restore.md", "zeoraid status")
 	s.await(status, func() string { // the page shows the form for a terminal
 		_, out, _ := runCommand(s.t, append(s.args(status.Text), "-json")...)
 		var st admin.Status
@@ -145,15 +146,15 @@ func (s *damagedSite) checkTheResult() {
 		statusTable{w: &table, width: 120, now: st.Time}.mirror(st.Mirrors[0])
 		return table.String()
 	})
-	s.repeat(manual.Find(s.t, "restore.md", "Check the result > zeoraid backup status"))
+	s.repeat(manual.Find(s.t, "guide/restore.md", "Check the result > zeoraid backup status"))
 }
 
 func TestManualRewindsAndRevertsTheRewind(t *testing.T) {
 	t.Parallel()
 	s := newDamagedSite(t)
-	preview := s.follow(manual.Find(t, "restore.md", "-to 10:41"))
+	preview := s.follow(manual.Find(t, "guide/restore.md", "-to 10:41"))
 	s.wantFolder(false)
-	commit := manual.Find(t, "restore.md", "-to 040c5e9ef1e2d3c4")
+	commit := manual.Find(t, "guide/restore.md", "-to 040c5e9ef1e2d3c4")
 	result := s.follow(commit)
 	s.wantFolder(true)
 	_, revert, _ := strings.Cut(result, "to revert this rewind: ")
@@ -172,7 +173,7 @@ func TestManualRestoresFromAChosenBackend(t *testing.T) {
 	s.do("disable", "second")
 	commitOne(t, s.server.zeo, 20)
 	awaitArchived(t, s.server.admin, commitOne(t, s.server.zeo, 21))
-	s.confirm(s.follow(manual.Find(t, "restore.md", "-from 1/second")))
+	s.confirm(s.follow(manual.Find(t, "guide/restore.md", "-from 1/second")))
 	if rec, err := storage.Load(t.Context(), client(t, s.server.zeo), 20); !errors.As(err, new(*storage.NotFoundError)) {
 		t.Errorf("an object that only the other backend had: %+v (%v)", rec, err)
 	}

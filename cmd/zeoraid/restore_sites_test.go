@@ -256,7 +256,7 @@ func TestManualRewindsOneSite(t *testing.T) {
 	good := s.clients["3"].set(t, 0, "before")[0]
 	s.both("1", "2").set(t, 0, "bad")
 	order := s.clients["3"].set(t, 0, "order")[0]
-	step := manual.Find(t, "restore.md", "Rewind one site > zeoraid rewind")
+	step := manual.Find(t, "setups/sites.md", "Rewind one site > zeoraid rewind")
 	local := strings.NewReplacer("zeoraid ", "", "-config /etc/zeoraid/zeoraid.conf", "-admin "+s.server.admin,
 		"intranet", "s0", `"2026-03-31 10:41"`, good.String())
 	preview := strings.Fields(local.Replace(step.Text))

@@ -11,13 +11,13 @@ import (
 func TestRolesManual(t *testing.T) {
 	e := newExampleServer(t)
 	before := readText(t, e.conf)
-	e.follow(manual.Find(t, "operating.md", "-role async"), exitClean)
-	e.watch(manual.Find(t, "operating.md", "Add an asynchronous backend > zeoraid status"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "zeoraid promote third"), exitClean)
-	e.follow(manual.Find(t, "operating.md", "zeoraid demote third"), exitClean)
+	e.follow(manual.Find(t, "setups/roles.md", "-role async"), exitClean)
+	e.watch(manual.Find(t, "setups/roles.md", "Add an asynchronous backend > zeoraid status"), exitClean)
+	e.follow(manual.Find(t, "setups/roles.md", "zeoraid promote third"), exitClean)
+	e.follow(manual.Find(t, "setups/roles.md", "zeoraid demote third"), exitClean)
 
 	writeText(t, e.conf, before)
 	e.do("reload")
-	e.follow(manual.Find(t, "operating.md", "-role spare"), exitClean)
-	e.watch(manual.Find(t, "operating.md", "Add a spare > zeoraid status"), exitClean)
+	e.follow(manual.Find(t, "setups/roles.md", "-role spare"), exitClean)
+	e.watch(manual.Find(t, "setups/roles.md", "Add a spare > zeoraid status"), exitClean)
 }

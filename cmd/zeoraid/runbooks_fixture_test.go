@@ -19,7 +19,7 @@ import (
 func runbookMirrors() []string { return []string{"1", "catalog"} }
 
 // runbookSite is the example server with a second database, catalog, on the same disks. The outputs of
-// docs/runbooks.md are those of the mirror 1.
+// docs/guide/runbooks.md are those of the mirror 1.
 type runbookSite struct{ *exampleServer }
 
 func newRunbookSite(t *testing.T) runbookSite {

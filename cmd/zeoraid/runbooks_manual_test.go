@@ -16,8 +16,8 @@ import (
 
 func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 	s := newRunbookSite(t)
-	s.follow(manual.Find(t, "runbooks.md", "export ZEORAID_CONFIG"), exitClean)
-	disk, failed := s.root+"/mnt/disk2", manual.Find(t, "runbooks.md", "A disk has failed > zeoraid status")
+	s.follow(manual.Find(t, "guide/runbooks.md", "export ZEORAID_CONFIG"), exitClean)
+	disk, failed := s.root+"/mnt/disk2", manual.Find(t, "guide/runbooks.md", "A disk has failed > zeoraid status")
 	must(t, os.Rename(disk, s.root+"/unmounted"))
 	s.save("while unmounted")
 	s.watch(failed, exitFindings)
@@ -27,16 +27,16 @@ func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 
 	must(t, os.Rename(disk, s.root+"/old"))
 	s.save("degraded")
-	s.followEach(manual.Find(t, "runbooks.md", "zeoraid disable second"))
-	s.createDirs(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
-	s.followEach(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"))
-	s.follow(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
+	s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid disable second"))
+	s.createDirs(manual.Find(t, "guide/runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
+	s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid recover"))
+	s.follow(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid status"), exitClean)
 	s.wantWithout("first", "degraded")
 
-	s.createDirs(manual.Find(t, "runbooks.md", "Move a backend to another disk > install -d"))
+	s.createDirs(manual.Find(t, "guide/runbooks.md", "Move a backend to another disk > install -d"))
 	s.editAll(s.disk(2), s.disk(3))
-	s.follow(manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid reload"), exitClean)
-	details := manual.Find(t, "runbooks.md", "Move a backend to another disk > zeoraid details")
+	s.follow(manual.Find(t, "guide/runbooks.md", "Move a backend to another disk > zeoraid reload"), exitClean)
+	details := manual.Find(t, "guide/runbooks.md", "Move a backend to another disk > zeoraid details")
 	awaitCondition(t, "the replacement in both mirrors", func() bool {
 		return strings.Count(s.watch(details, exitClean), "replaced the previous storage") >= len(runbookMirrors())
 	})
@@ -58,8 +58,8 @@ func TestRunbooksLowerTheWriteQuorum(t *testing.T) {
 	runExpecting(t, exitFindings, "2 needed", "disable", "second", "-mirror", "catalog", "-config", s.conf)
 	must(t, os.Rename(s.root+"/mnt/disk2", s.root+"/old"))
 	s.wantNoCommits()
-	s.editAll("</raidstorage>", manual.Find(t, "runbooks.md", "write-quorum 1").Text+"</raidstorage>")
-	s.follow(manual.Find(t, "runbooks.md", "If too few backends remain > zeoraid reload"), exitClean)
+	s.editAll("</raidstorage>", manual.Find(t, "guide/runbooks.md", "write-quorum 1").Text+"</raidstorage>")
+	s.follow(manual.Find(t, "guide/runbooks.md", "If too few backends remain > zeoraid reload"), exitClean)
 	s.awaitDetails("mirror 1: degraded")
 	s.awaitDetails("mirror catalog: degraded")
 	s.save("on one disk")
@@ -78,8 +78,8 @@ func TestRunbooksFreeAFullDisk(t *testing.T) {
 		status, out := s.terminal("zeoraid status")
 		return status == exitRecovering && strings.Contains(out, "are free at")
 	})
-	s.follow(manual.Find(t, "runbooks.md", "df -i"), exitClean)
-	remove := manual.Find(t, "runbooks.md", "Data.fs.old")
+	s.follow(manual.Find(t, "guide/runbooks.md", "df -i"), exitClean)
+	remove := manual.Find(t, "guide/runbooks.md", "Data.fs.old")
 	readText(t, s.disk(2)+"/Data.fs.old") // it exists
 	s.follow(remove, exitClean)
 	if _, err := os.Stat(s.disk(2) + "/Data.fs.old"); err == nil {
@@ -89,7 +89,7 @@ func TestRunbooksFreeAFullDisk(t *testing.T) {
 	s.do("reload")
 	s.each("disable", "second") // out of service, like a backend whose disk was full
 	s.save("missed")
-	s.followEach(manual.Find(t, "runbooks.md", "Free space > zeoraid recover"))
+	s.followEach(manual.Find(t, "guide/runbooks.md", "Free space > zeoraid recover"))
 	s.wantWithout("first", "missed")
 	for _, mirror := range runbookMirrors() { // the other backend still has the history
 		runExpecting(t, exitClean, "packed away in "+mirror, "show", s.dir(mirror, 1)+"/Data.fs.old", exampleNews.String(), "-history")
@@ -136,10 +136,10 @@ func TestRunbooksRestoreADeletedDataFile(t *testing.T) {
 	s.save("only in the deleted file")
 	s.onDisk(1, "Data.fs", os.Remove)
 	s.wantNoCommits()
-	saved := manual.Find(t, "runbooks.md", "grep 'deleted data file'")
+	saved := manual.Find(t, "guide/runbooks.md", "grep 'deleted data file'")
 	awaitCondition(t, "both copies", func() bool { return strings.Count(s.watch(saved, exitClean), "saved the deleted") == 2 })
-	s.follow(manual.Find(t, "runbooks.md", "Preview the restore > zeoraid restore"), exitClean)
-	apply := manual.Find(t, "runbooks.md", "zeoraid.conf -yes")
+	s.follow(manual.Find(t, "guide/runbooks.md", "Preview the restore > zeoraid restore"), exitClean)
+	apply := manual.Find(t, "guide/runbooks.md", "zeoraid.conf -yes")
 	s.follow(apply, exitClean)
 	s.want("only in the deleted file")
 
@@ -194,8 +194,8 @@ func TestRunbooksChooseTheHistoryOfADivergedBackend(t *testing.T) {
 		status, out := s.terminal("zeoraid status")
 		return status == exitFindings && strings.Contains(out, "only this backend holds these 1 transactions")
 	})
-	s.follow(manual.Find(t, "runbooks.md", "zeoraid log"), exitClean)
-	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid recover -rollback"), "1"), exitClean)
+	s.follow(manual.Find(t, "guide/runbooks.md", "zeoraid log"), exitClean)
+	s.follow(naming(manual.Find(t, "guide/runbooks.md", "Choose a history > zeoraid recover -rollback"), "1"), exitClean)
 	if !strings.Contains(readText(t, s.disk(2)+"/Data.fs.tr0"), "fix-titles.py") {
 		t.Error("the removed transaction was not saved")
 	}
@@ -204,7 +204,7 @@ func TestRunbooksChooseTheHistoryOfADivergedBackend(t *testing.T) {
 	wantEdition(t, s.zeo, "1", "through the mirror")
 	wantEdition(t, s.zeo, "catalog", "direct")
 
-	// As in docs/moving.md, other servers write to both backends while this one is stopped.
+	// As in docs/guide/moving.md, other servers write to both backends while this one is stopped.
 	s.stop()
 	s.bypass("catalog", 1, "chosen")
 	s.bypass("catalog", 2, "discarded")
@@ -226,12 +226,12 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 	commitRecords(t, catalog, 20, "admin", "/Plone/import", map[storage.OID]string{0: root, 0x77: withForeignReference(entry, "1", 0x5c22)})
 	check := []string{"fs", "check", "-live", "-blob-dir", s.dir("catalog", 1) + "/blobs", s.dir("catalog", 1) + "/Data.fs"}
 	runExpecting(t, exitClean, ": clean", check...) // the reference leads to another database
-	verify := manual.Find(t, "runbooks.md", "zeoraid verify -blobs -repair")
+	verify := manual.Find(t, "guide/runbooks.md", "zeoraid verify -blobs -repair")
 	out := s.follow(verify, exitClean)
 	if _, ofCatalog, _ := strings.Cut(out, "catalog"); !strings.Contains(ofCatalog, "in database") {
 		t.Errorf("the reference to the other database is not listed under its mirror:\n%s", out)
 	}
-	s.follow(naming(manual.Find(t, "runbooks.md", "zeoraid usage -oid"), "1"), exitClean)
+	s.follow(naming(manual.Find(t, "guide/runbooks.md", "zeoraid usage -oid"), "1"), exitClean)
 	runExpecting(t, exitClean, "entry", "usage", "-oid", "0x77", "-mirror", "catalog", "-config", s.conf)
 	commitRecords(t, c, 21, "admin", "/Plone/repair", map[storage.OID]string{examplePortal: examplePortalRecord(exampleNews)})
 	commitRecords(t, catalog, 21, "admin", "/Plone/repair", map[storage.OID]string{0x77: entry})
@@ -275,7 +275,7 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	}
 	awaitHealthy()
 	three.stop()
-	e.watch(manual.Find(t, "runbooks.md", "A host is lost > zeoraid status"), exitFindings)
+	e.watch(manual.Find(t, "guide/runbooks.md", "A host is lost > zeoraid status"), exitFindings)
 	if status, out := e.terminal("zeoraid switchover three"); status == exitClean || !strings.Contains(out, "not running") {
 		t.Errorf("a switchover to the lost host exits with %d:\n%s", status, out)
 	}
@@ -312,7 +312,7 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 		must(t, os.RemoveAll(path))
 	}
 	s.start("one", nil)
-	refill := naming(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"), runbookMirrors()...)
+	refill := naming(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid recover"), runbookMirrors()...)
 	refill.Text, refill.Output = strings.ReplaceAll(refill.Text, "second", "one"), strings.ReplaceAll(refill.Output, "second", "one")
 	e.watch(refill, exitClean) // which can fail just after the host has started
 	awaitCondition(t, "host one listens for clients", func() bool {

@@ -458,7 +458,7 @@ func TestOperatingManualMovesAMirrorWithItsBackupIntoACluster(t *testing.T) {
 
 	own := strings.NewReplacer("$(ZEO)", c.ports["one zeo"], "$(ADMIN)", c.ports["one admin"], "$(STATE)", c.stateDir("one"))
 	writeText(t, c.dir+"/one.conf", own.Replace(readText(t, c.conf)))
-	command := strings.Fields(manual.Find(t, "operating.md", "shop/offsite").Text)[1:]
+	command := strings.Fields(manual.Find(t, "setups/sites.md", "shop/offsite").Text)[1:]
 	command[slices.Index(command, "-config")+1] = c.dir + "/one.conf"
 	runExpecting(t, exitClean, "", append(command, "-yes")...)
 	c.reload("one", exitClean, "add storage shop")

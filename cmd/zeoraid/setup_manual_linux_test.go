@@ -51,13 +51,13 @@ func copyWithReplacements(t *testing.T, from, to string, oldNew ...string) {
 
 func TestManualCreatesAndValidatesAConfiguration(t *testing.T) {
 	dir := t.TempDir()
-	create := manual.Find(t, "configuration.md", "zeoraid init")
+	create := manual.Find(t, "setups/buildout.md", "zeoraid init")
 	create.Check(setupShell(t, dir, strings.ReplaceAll(create.Text, "/mnt", dir), exitClean))
-	valid := manual.Find(t, "configuration.md", "zeoraid check -config zeoraid.conf")
+	valid := manual.Find(t, "reference/configuration.md", "zeoraid check -config zeoraid.conf")
 	valid.Check(setupShell(t, dir, valid.Text, exitClean))
 
 	copyWithReplacements(t, dir+"/zeoraid.conf", dir+"/mistyped.conf", "<raidstorage 1>", "<raidstorage 1>\nwrite-qourum 1")
-	invalid := manual.Find(t, "configuration.md", "zeoraid check -config mistyped.conf")
+	invalid := manual.Find(t, "reference/configuration.md", "zeoraid check -config mistyped.conf")
 	invalid.Check(setupShell(t, dir, invalid.Text, exitFindings))
 }
 
@@ -67,7 +67,7 @@ func TestManualRecomputesChecksumsInPlace(t *testing.T) {
 	}
 	data := t.TempDir()
 	dir := filepath.Join(data, "1")
-	step := manual.Find(t, "compatibility.md", "zeoraid fs rechecksum")
+	step := manual.Find(t, "setups/other-storages.md", "zeoraid fs rechecksum")
 	s, end := startServer(t, serveArgs(data)...)
 	for oid := range 10 {
 		commitOne(t, s.zeo, storage.OID(oid))
@@ -120,9 +120,9 @@ func TestManualChecksTheDebianConfiguration(t *testing.T) {
 			t.Errorf("%s: exit status %d", text, status)
 		}
 	}
-	follow(manual.Find(t, "installing.md", "runuser -u zeoraid"))
+	follow(manual.Find(t, "guide/installing.md", "runuser -u zeoraid"))
 	startServer(t, "serve", "-config", conf)
-	follow(manual.Find(t, "installing.md", "zeoraid status -config"))
+	follow(manual.Find(t, "guide/installing.md", "zeoraid status -config"))
 }
 
 func TestManualStartsBothProxies(t *testing.T) {
@@ -135,7 +135,10 @@ func TestManualStartsBothProxies(t *testing.T) {
 		oldNew, tids = append(oldNew, fmt.Sprintf("10.0.0.%d:8100", n), s.zeo), append(tids, commitOne(t, s.zeo, 1))
 	}
 	addresses := strings.NewReplacer(oldNew...)
-	for _, step := range []*manual.Step{manual.Find(t, "client.md", "zeoraid proxy 127.0.0.1"), manual.Find(t, "client.md", "zeoraid proxy -cache-size")} {
+	for _, step := range []*manual.Step{
+		manual.Find(t, "setups/clients.md", "zeoraid proxy 127.0.0.1"),
+		manual.Find(t, "setups/clients.md", "zeoraid proxy -cache-size"),
+	} {
 		ctx, cancel := context.WithCancel(t.Context())
 		var out, log testutil.Buffer
 		status := make(chan int, 1)

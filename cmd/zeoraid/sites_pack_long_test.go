@@ -47,7 +47,7 @@ func TestTheManualForgetsAMissingDatabase(t *testing.T) {
 	}
 	d.run(exitUnknown, "forget flies")
 	d.expect("pack -dry-run", "would drop 0 garbage objects")
-	step := manual.Find(t, "packing.md", "zeoraid forget")
+	step := manual.Find(t, "setups/sites.md", "A database that is missing > zeoraid forget")
 	step.Check(d.run(exitClean, strings.TrimPrefix(step.Text, "zeoraid ")))
 	d.expect("pack -dry-run", "would drop 1 garbage objects")
 }

@@ -38,8 +38,8 @@ func TestManualRefreshesStagingWithoutTouchingTheArchive(t *testing.T) {
 	staging := &exampleServer{t: t, root: root, conf: root + "/srv/staging/zeoraid.conf"}
 	staging.replace = []string{"127.0.0.1:8110", root + "/zeo", "127.0.0.1:8190", root + "/admin"}
 	must(t, os.Mkdir(root+"/srv/staging", 0o700))
-	writeText(t, staging.conf, staging.localize(manual.Find(t, "staging.md", "<raidstorage 1>").Text))
-	refresh := manual.Find(t, "staging.md", "-from /mnt/backup/site")
+	writeText(t, staging.conf, staging.localize(manual.Find(t, "setups/staging.md", "<raidstorage 1>").Text))
+	refresh := manual.Find(t, "setups/staging.md", "-from /mnt/backup/site")
 
 	for i, title := range []string{"first copy", "refreshed", "refreshed again"} {
 		production.publish(title)
@@ -54,7 +54,7 @@ func TestManualRefreshesStagingWithoutTouchingTheArchive(t *testing.T) {
 			staging.zeo = root + "/zeo"
 		} else {
 			staging.follow(refresh, exitClean)
-			staging.follow(manual.Find(t, "staging.md", "Data.fs.tr*"), exitClean)
+			staging.follow(manual.Find(t, "setups/staging.md", "Data.fs.tr*"), exitClean)
 		}
 		staging.wantNews(title)
 		staging.publish("a trial")
@@ -71,7 +71,7 @@ func TestManualRefreshesStagingWithoutTouchingTheArchive(t *testing.T) {
 
 func TestManualMakesADevelopmentCopyWithoutBlobs(t *testing.T) {
 	e := newArchivedExample(t, "key-file /etc/zeoraid/backup.key")
-	e.follow(manual.Find(t, "staging.md", "-no-blobs"), exitClean)
+	e.follow(manual.Find(t, "setups/staging.md", "-no-blobs"), exitClean)
 	dev, err := filestorage.Open(t.Context(), e.root+"/srv/dev/Data.fs", filestorage.Options{BlobDir: e.root + "/srv/dev/blobs"})
 	must(t, err)
 	defer dev.Close()

@@ -70,9 +70,9 @@ func TestRunbooksFillTheWrongDiskIfNoneIsMounted(t *testing.T) {
 	s := newRunbookSite(t)
 	point := s.root + "/mnt/disk2"
 	t.Cleanup(func() { unix.Unmount(point, unix.MNT_DETACH) })
-	confirm := regexp.MustCompile("`(findmnt [^`]+)`").FindStringSubmatch(readText(t, "../../docs/runbooks.md"))[1]
+	confirm := regexp.MustCompile("`(findmnt [^`]+)`").FindStringSubmatch(readText(t, "../../docs/guide/runbooks.md"))[1]
 	for i, disk := range []*disktest.Disk{old, nil, replacement} {
-		s.followEach(manual.Find(t, "runbooks.md", "zeoraid disable second"))
+		s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid disable second"))
 		if i == 1 {
 			must(t, unix.Unmount(point, unix.MNT_DETACH))
 		}
@@ -85,8 +85,8 @@ func TestRunbooksFillTheWrongDiskIfNoneIsMounted(t *testing.T) {
 		}
 		title := fmt.Sprint("before disk ", i)
 		s.save(title)
-		s.createDirs(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
-		s.followEach(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"))
+		s.createDirs(manual.Find(t, "guide/runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
+		s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid recover"))
 		s.wantWithout("first", title)
 		for _, mirror := range runbookMirrors() {
 			var system, file unix.Stat_t

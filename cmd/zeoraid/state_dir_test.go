@@ -38,13 +38,13 @@ func (s runbookSite) awaitBackups() {
 // finishReplacingDisk2 follows the runbook from the moment when the new disk is mounted, and then restarts the server.
 func (s runbookSite) finishReplacingDisk2() {
 	t := s.t
-	s.createDirs(manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
-	state := manual.Find(t, "runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 700")
+	s.createDirs(manual.Find(t, "guide/runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
+	state := manual.Find(t, "guide/runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 700")
 	s.follow(state, exitClean)
 	state.Text = strings.Replace(state.Text, "/state", "/state-catalog", 1)
 	s.follow(state, exitClean)
-	s.followEach(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid recover"))
-	s.watch(manual.Find(t, "runbooks.md", "Replace the disk > zeoraid status"), exitClean)
+	s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid recover"))
+	s.watch(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid status"), exitClean)
 	s.save("replaced")
 	s.wantWithout("first", "replaced")
 	s.save("restarted")
@@ -72,7 +72,7 @@ func TestRunbooksReplaceTheDiskOfTheStateDirectory(t *testing.T) {
 	must(t, os.RemoveAll(disk), os.MkdirAll(s.dir("catalog", 2), 0o700))
 	runExpecting(t, exitFindings, "shows that the mirror has run before", "serve", "-config", s.conf, "-admin", "none")
 	s.editAll("\nopen-timeout 1s", "")
-	force := manual.Find(t, "operating.md", "-force 1/first")
+	force := manual.Find(t, "guide/runbooks.md", "-force 1/first")
 	force.Text = strings.Replace(force.Text, "1/first", "1/first,catalog/first", 1)
 	force.Output = "...\nzeoraid: ready: ..."
 	s.follow(force, exitClean)

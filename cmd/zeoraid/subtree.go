@@ -190,7 +190,7 @@ func (e env) undelete(ctx context.Context, args []string) int {
 	c := e.newSubtreeCommand("zeoraid undelete", "Commits an earlier state of a deleted object, with the objects and blobs that it references,\n"+
 		"to a running server, in one transaction and under the original oids. Objects that are still\n"+
 		"reachable are never changed. The application must then attach the object to a container,\n"+
-		"before the next pack; see docs/restore-reference.md. For Zope and Plone, use zeoraid-undelete instead.\n"+
+		"before the next pack; see docs/reference/recovery.md. For Zope and Plone, use zeoraid-undelete instead.\n"+
 		"Without -yes, it is a dry run.\n")
 	address := c.set.String("dest", "", "commit to the ZEO server at `ADDRESS`; required unless SOURCE is that server")
 	yes := c.set.Bool("yes", false, "commit the objects; without this flag nothing is changed")

@@ -35,23 +35,23 @@ func TestVerifyingManualRepairsDamage(t *testing.T) {
 	}
 	e := newExampleServer(t)
 	e.publish("intact")
-	e.follow(manual.Find(t, "verifying.md", "Verify a mirror > zeoraid verify"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Verification > zeoraid verify"), exitClean)
 	e.damageNews()
-	e.follow(manual.Find(t, "verifying.md", "zeoraid verify -keep-all"), exitFindings)
-	e.follow(manual.Find(t, "verifying.md", "Repair a damaged backend > zeoraid verify -repair"), exitClean)
+	e.follow(manual.Find(t, "guide/runbooks.md", "zeoraid verify -keep-all"), exitFindings)
+	e.follow(manual.Find(t, "guide/runbooks.md", "Repair a damaged backend > zeoraid verify -repair"), exitClean)
 	e.do("verify")
 
 	e.damageNews()
 	runExpecting(t, exitFindings, "record differs", "verify", "-config", e.conf)
-	e.follow(manual.Find(t, "verifying.md", "zeoraid recover -rollback"), exitClean)
+	e.follow(manual.Find(t, "guide/runbooks.md", "If repair is not possible > zeoraid recover -rollback"), exitClean)
 	e.do("verify")
-	e.follow(manual.Find(t, "verifying.md", "Data.fs.index"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Data.fs.index"), exitClean)
 	e.do("verify")
 
-	e.add(manual.Find(t, "verifying.md", "scrub-interval 7d"))
+	e.add(manual.Find(t, "reference/damage.md", "scrub-interval 7d"))
 	e.stop()
 	e.start()
-	e.watch(manual.Find(t, "verifying.md", "Schedule a scrub > zeoraid details"), exitClean)
+	e.watch(manual.Find(t, "reference/damage.md", "Schedule a scrub > zeoraid details"), exitClean)
 }
 
 func TestVerifyingManualRestoresLostBlobs(t *testing.T) {
@@ -65,9 +65,9 @@ func TestVerifyingManualRestoresLostBlobs(t *testing.T) {
 		}
 	}
 	lose()
-	e.follow(manual.Find(t, "verifying.md", "Lost blobs > zeoraid fs check"), exitFindings)
+	e.follow(manual.Find(t, "reference/damage.md", "zeoraid fs check"), exitFindings)
 	writeText(t, e.logoFile(1, 0), content)
-	e.follow(manual.Find(t, "verifying.md", "Lost blobs > zeoraid verify"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Restore a blob from elsewhere > zeoraid verify"), exitClean)
 	wantRestored()
 
 	runExpecting(t, exitClean, "", "backup", "init", e.root+"/mnt/backup")
@@ -75,7 +75,7 @@ func TestVerifyingManualRestoresLostBlobs(t *testing.T) {
 	e.do("reload")
 	awaitArchived(t, e.root+"/control", minuteTID(12))
 	lose()
-	e.follow(manual.Find(t, "verifying.md", "Blobs in backups > zeoraid verify"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Restore a blob from the backup > zeoraid verify"), exitClean)
 	wantRestored()
 }
 
@@ -87,12 +87,12 @@ func TestVerifyingManualReplacesABlob(t *testing.T) {
 	awaitArchived(t, e.root+"/control", minuteTID(12))
 	e.stop()
 	writeText(t, e.root+"/redacted.pdf", "[redacted]")
-	step := manual.Find(t, "verifying.md", "Replace a blob > install")
+	step := manual.Find(t, "reference/damage.md", "Replace a blob > install")
 	step.Text = strings.NewReplacer("040c5ed2a1b2c3d4", minuteTID(0).String(), " redacted.pdf", " "+e.root+"/redacted.pdf").Replace(step.Text)
 	e.follow(step, exitClean)
 	e.start()
 	runExpecting(t, exitFindings, "replaced on purpose", "verify", "-blobs", "-repair", "-config", e.conf)
-	e.follow(manual.Find(t, "verifying.md", "Replace a blob > zeoraid verify"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Replace a blob > zeoraid verify"), exitClean)
 
 	must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0)))
 	e.do("verify", "-blobs", "-repair")
@@ -122,14 +122,14 @@ func TestVerifyingManualAcceptsDamageOnEveryBackend(t *testing.T) {
 	}
 	runExpecting(t, exitUnknown, "does not match its checksum", "copy", "zeo://"+e.zeo, e.root+"/copy.fs", "-blob-dir", e.root+"/copy-blobs")
 
-	e.follow(manual.Find(t, "verifying.md", "Damage on every backend > tee"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Damage on every backend > tee"), exitClean)
 	list := readText(t, e.root+"/damaged-objects.txt")
 	for _, oid := range []storage.OID{exampleNews, exampleLogo} {
 		if !strings.Contains(list, oid.String()) {
 			t.Errorf("object %v is not in the list:\n%s", oid, list)
 		}
 	}
-	e.follow(manual.Find(t, "verifying.md", "Damage on every backend > -accept-damage"), exitClean)
+	e.follow(manual.Find(t, "reference/damage.md", "Damage on every backend > -accept-damage"), exitClean)
 	e.wantNews("later")
 	if got, err := download(); got != logo || err != nil {
 		t.Errorf("the accepted blob is %q, %v", got, err)

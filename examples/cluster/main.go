@@ -3,7 +3,7 @@
 //
 //	go run ./examples/cluster [-keep] [-address 127.0.0.1]
 //
-// It builds zeoraid, and keeps all files in a temporary directory. docs/cluster.md sets up a real cluster.
+// It builds zeoraid, and keeps all files in a temporary directory. docs/guide/cluster.md sets up a real cluster.
 package main
 
 import (

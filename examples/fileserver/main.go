@@ -1,4 +1,4 @@
-// Fileserver keeps files by name in a mirror, and serves them without authentication. docs/library.md explains it.
+// Fileserver keeps files by name in a mirror, and serves them without authentication. docs/guide/library.md explains it.
 package main
 
 import (

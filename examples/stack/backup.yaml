@@ -1,4 +1,4 @@
-# Adds an encrypted backup in an S3 bucket to compose.yaml. docs/containers.md has the commands.
+# Adds an encrypted backup in an S3 bucket to compose.yaml. docs/setups/containers.md has the commands.
 #
 # The hosts trust the certificate authorities in their machine's /etc/ssl/certs, or else the built-in ones. They
 # cannot follow symbolic links that lead out of that directory. If it lacks the authority of your S3 server:

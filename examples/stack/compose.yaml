@@ -1,5 +1,5 @@
 # Plone on a cluster of two hosts and a witness, for Docker Compose and Docker Swarm.
-# docs/containers.md has the commands, and says what has been tested.
+# docs/setups/containers.md has the commands, and says what has been tested.
 
 x-cluster: &cluster
   ZEORAID_HOSTS: zeo-one,zeo-two

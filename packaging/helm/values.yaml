@@ -52,7 +52,7 @@ clusterDomain: cluster.local
 resources:
   requests:
     cpu: 100m
-    # Any host can become the leader. docs/kubernetes.md has the measurement.
+    # Any host can become the leader. docs/setups/kubernetes.md has the measurement.
     memory: 512Mi
 priorityClassName: ""
 # An existing service account, such as one with a role for the bucket of a backup.

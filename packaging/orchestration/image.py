@@ -82,11 +82,11 @@ def check_manual(work: Path) -> None:
     section("the manual's commands start a container on three new volumes")
 
     def follow(words: str) -> str:
-        block = re.sub(r" /(mnt|var/lib)/", f" {work}/manual/", manual("installing.md", words))
+        block = re.sub(r" /(mnt|var/lib)/", f" {work}/manual/", manual("setups/containers.md", words))
         return run("sh", "-c", block.replace("docker ", "podman "))
 
     follow("docker run --detach")
-    shows("installing.md", "docker exec zeo zeoraid status", retry(lambda: follow("docker exec zeo zeoraid status")))
+    shows("setups/containers.md", "docker exec zeo zeoraid status", retry(lambda: follow("docker exec zeo zeoraid status")))
     Site("127.0.0.1:8100").commit()
     Container("zeo").stop()
     require_same(work / "manual/disk1/zeo", work / "manual/disk2/zeo")
@@ -137,8 +137,8 @@ def check_options(server: Server) -> None:
     server.commit()
     at = server.tid
     server.commit()
-    preview = shlex.split(manual("restore.md", "docker exec NAME zeoraid restore"))[3:]
-    shows("restore.md", "docker exec NAME zeoraid restore", server.container.execute(*preview))
+    preview = shlex.split(manual("setups/containers.md", "docker exec NAME zeoraid restore"))[3:]
+    shows("setups/containers.md", "docker exec NAME zeoraid restore", server.container.execute(*preview))
     back = server.container.execute(*suggested(server.container.execute(*preview, "-at", at)))
     server.require_last_commit_discarded()
     server.container.execute(*suggested(server.container.execute(*suggested(back))))

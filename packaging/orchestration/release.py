@@ -21,7 +21,7 @@ RELEASED_IMAGE = "zeoraid:0.10.0"
 
 
 def block(words: str, replacements: dict[str, str] | None = None) -> str:
-    text = manual("kubernetes.md", words)
+    text = manual("setups/kubernetes.md", words)
     for old, new in (replacements or {}).items():
         require(old in text, f"{old!r} is not in: {text}")
         text = text.replace(old, new)

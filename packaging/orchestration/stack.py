@@ -71,7 +71,7 @@ class Stack(Site):
             pin_bridges()
 
     def follow_manual(self, words: str) -> str:
-        return self.shell(manual("containers.md", words))
+        return self.shell(manual("setups/containers.md", words))
 
     def start_writer(self) -> list[Path]:
         """Connects a client to Plone's ZEO_ADDRESS, until Plone's container stops. Returns its log."""
@@ -129,7 +129,7 @@ def check(engine: Engine) -> Stack:
     shutil.copy(certificate, stack.directory / "ca.pem")
     backup = stack.directory / "backup.yaml"
     backup.write_text(re.sub(r"(?<= )# (.*ca\.pem)", r"\1", backup.read_text()))
-    stack.shell(manual("containers.md", "ln -s backup.yaml").replace("docker run", "docker run --env SSL_CERT_FILE=/keys/ca.pem"))
+    stack.shell(manual("setups/containers.md", "ln -s backup.yaml").replace("docker run", "docker run --env SSL_CERT_FILE=/keys/ca.pem"))
     leader = stack.leader(2)
 
     section("commands work in a standby")

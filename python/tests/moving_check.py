@@ -1,4 +1,4 @@
-"""Follows the steps of docs/moving.md in which buildout starts the server, for a site with two databases.
+"""Follows the steps of docs/setups/buildout.md in which buildout starts the server, for a site with two databases.
 
 Usage: python moving_check.py, in an environment with the wheel and plone.recipe.zeoserver. It needs the ports 8100 and
 8180 of the loopback interface.
@@ -105,14 +105,14 @@ class Site:
         self.editions.append(edition)
 
     def await_optimal(self) -> None:
-        self.run(block("installing.md", "bin/zeoraid-zeoserver status"), retry_seconds=60)
+        self.run(block("setups/buildout.md", "bin/zeoraid-zeoserver status"), retry_seconds=60)
 
 
 def use_the_recipe_at_once(site: Site) -> None:
     """Takes the shorter way, which needs a configuration file for two databases, and returns to the old server."""
-    site.run(block("moving.md", "zeoraid init -from"))
-    part = block("installing.md", "second-copy = ").split("\n\n")[0].replace("[zeoserver]\n", "")
-    switch = block("installing.md", "bin/buildout &&")
+    site.run(block("guide/moving.md", "zeoraid init -from"))
+    part = block("setups/buildout.md", "second-copy = ").split("\n\n")[0].replace("[zeoserver]\n", "")
+    switch = block("setups/buildout.md", "bin/buildout &&")
     site.configure(part)
     if "set zeoraid-conf" not in site.run(f"! {{ {switch} }}"):
         sys.exit("the refusal of second-copy does not name the remedy")
@@ -128,13 +128,13 @@ def use_the_recipe_at_once(site: Site) -> None:
 
 def hand_both_databases_to_buildout(site: Site) -> None:
     """Migrates by hand, and then lets buildout start the server with the same configuration."""
-    site.run(block("moving.md", "zeoraid init -from"))
-    stop, serve = block("moving.md", "bin/zeoserver stop").split("&&\n")
+    site.run(block("guide/moving.md", "zeoraid init -from"))
+    stop, serve = block("guide/moving.md", "bin/zeoserver stop").split("&&\n")
     site.run(stop)
     with site.shell("exec " + serve):
-        site.run(block("moving.md", "zeoraid status -config etc/"), retry_seconds=60)
+        site.run(block("guide/moving.md", "zeoraid status -config etc/"), retry_seconds=60)
         site.visit(b"in the terminal")
-        site.configure("recipe = zeoraid[buildout]\n" + quoted("moving.md", "zeoraid-conf ="))
+        site.configure("recipe = zeoraid[buildout]\n" + quoted("setups/buildout.md", "zeoraid-conf ="))
     site.run("bin/buildout && bin/zeoserver start")
     site.visit(b"started by buildout")
     site.await_optimal()

@@ -141,7 +141,7 @@ func rows(l layout, want outcome) (all []row) {
 // slack is the time for backoffs, and for noticing that a call ignores its context.
 const slack = timeout / 5
 
-// ownTimeouts is for how many timeouts an operation waits for the backend that it concerns; see docs/guarantees.md.
+// ownTimeouts is for how many timeouts an operation waits for the backend that it concerns; see docs/reference/guarantees.md.
 const ownTimeouts = 4
 
 // check runs op with the fault of r, and reports whether the fault has hit a call.

@@ -104,8 +104,9 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 		s.operate(m, "zeoraid verify -config /etc/zeoraid/zeoraid.conf && zeoraid pack -days 1 -yes -config /etc/zeoraid/zeoraid.conf")
 	}
 	s.operate(witness, "zeoraid switchover one"+tokenFlag)
-	s.follow(witness, manual.Find(t, "cluster-operations.md", "zeoraid switchover two"))
-	s.operate(one, strings.ReplaceAll(clusterBlock(t, "security.md", "zeoraid reload -admin 10.0.0.1:8180"), "10.0.0.1:8180", one.ip+embeddedAdmin))
+	s.follow(witness, manual.Find(t, "guide/cluster-operations.md", "zeoraid switchover two"))
+	remoteReload := clusterBlock(t, "setups/certificates.md", "zeoraid reload -admin 10.0.0.1:8180")
+	s.operate(one, strings.ReplaceAll(remoteReload, "10.0.0.1:8180", one.ip+embeddedAdmin))
 
 	// A browser sends a token as it is, and the standby must not. This wrong one also shows that the recording works.
 	const wrong = "a-token-that-a-browser-has-sent"
@@ -146,7 +147,7 @@ func TestTheTokenWorksAcrossVersions(t *testing.T) {
 	two.stop()
 	s.program = current
 	s.serve(two)
-	s.follow(two, manual.Find(t, "upgrading.md", "Upgrade a cluster > zeoraid status"))
+	s.follow(two, manual.Find(t, "guide/upgrading.md", "Upgrade a cluster > zeoraid status"))
 	s.settle()
 	for _, leader := range []*machine{one, two} {
 		s.operate(one, "zeoraid switchover "+leader.name+tokenFlag)

@@ -39,7 +39,7 @@ db.close()
 `
 
 // TestArchiveFormat restores an archive of three runs with package archive and with the script in
-// docs/archive-format.md, and checks both files with ZODB's tools.
+// docs/develop/archive-format.md, and checks both files with ZODB's tools.
 func TestArchiveFormat(t *testing.T) {
 	t.Parallel()
 	ctx, dir, python := t.Context(), t.TempDir(), interpreter(t, "RAIDSTORAGE_PYTHON")
@@ -87,9 +87,9 @@ func TestArchiveFormat(t *testing.T) {
 			last = txn.TID
 		}
 	})
-	script, err := filepath.Abs("../../docs/restore.py")
+	script, err := filepath.Abs("../../docs/develop/restore.py")
 	ok(err)
-	step := manual.Find(t, "archive-format.md", "python restore.py")
+	step := manual.Find(t, "develop/archive-format.md", "python restore.py")
 	args := strings.Fields(strings.NewReplacer("/mnt/backup/site", "archive", "restored.fs", "script.fs", "restored-blobs", "script.fs.blobs").Replace(step.Text))
 	step.Check(must(t, dir, python, append([]string{script}, args[2:]...)...))
 

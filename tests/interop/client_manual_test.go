@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// TestManualShowsWhichClientZopeUses runs the check of docs/client.md with and without the activating line.
+// TestManualShowsWhichClientZopeUses runs the check of docs/guide/client.md with and without the activating line.
 func TestManualShowsWhichClientZopeUses(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -25,7 +25,7 @@ func TestManualShowsWhichClientZopeUses(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	check := manual.Find(t, "client.md", "zconsole run")
+	check := manual.Find(t, "guide/client.md", "zconsole run")
 	runWith := func(conf string) (string, error) {
 		conf = strings.NewReplacer("127.0.0.1:8100", server.zeo, "/var/lib/app", dir).Replace(conf) + "instancehome " + dir + "\n"
 		if err := os.WriteFile(filepath.Join(dir, "etc/zope.conf"), []byte(conf), 0o600); err != nil {
@@ -36,7 +36,7 @@ func TestManualShowsWhichClientZopeUses(t *testing.T) {
 		out, err := cmd.CombinedOutput()
 		return string(out), err
 	}
-	conf := manual.Find(t, "client.md", "<zodb_db main>").Text
+	conf := manual.Find(t, "guide/client.md", "<zodb_db main>").Text
 	out, err := runWith(conf)
 	if err != nil {
 		t.Fatalf("%v:\n%s", err, out)

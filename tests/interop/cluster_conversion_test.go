@@ -20,7 +20,7 @@ func TestTheManualConvertsAServerAndReturnsToZEO(t *testing.T) {
 	s := newPackagedSite(t, "10.0.0.")
 	hosts := s.hosts
 	one, two := hosts[0], hosts[1]
-	if out, status := s.paste(one, s.home(), clusterBlock(t, "cluster.md", "zeoraid init")); status != 0 {
+	if out, status := s.paste(one, s.home(), clusterBlock(t, "guide/cluster.md", "zeoraid init")); status != 0 {
 		t.Fatal(out)
 	}
 	s.secrets = strings.Fields(string(read(t, s.home()+"/zeoraid.secret")))
@@ -52,7 +52,7 @@ func TestTheManualConvertsAServerAndReturnsToZEO(t *testing.T) {
 		})
 	}
 	s.configure(strings.Replace(text, second, "", 1))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Convert a single server to a cluster > zeoraid reload"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Convert a single server to a cluster > zeoraid reload"))
 	s.operate(two, "zeoraid status") // exits with 0 only without a warning
 	s.powerOff(one)
 	s.store("survived")
@@ -63,7 +63,7 @@ func TestTheManualConvertsAServerAndReturnsToZEO(t *testing.T) {
 	s.operate(one, "ZEORAID_CONFIG=/etc/zeoraid/zeoraid.conf "+quoted(t, "README.md", "zeoraid verify"))
 	s.switchOver(one)
 	for _, m := range append(s.others(one), one) {
-		s.follow(m, manual.Find(t, "moving.md", "systemctl disable --now zeoraid"))
+		s.follow(m, manual.Find(t, "guide/moving.md", "systemctl disable --now zeoraid"))
 	}
 	old := &runzeo{conf: one.path("zeo.conf"), address: one.ip + embeddedZEO}
 	const oldConfiguration = "<zeo>\naddress %s\n</zeo>\n<filestorage 1>\npath %s/Data.fs\nblob-dir %[2]s/blobs\n</filestorage>\n"

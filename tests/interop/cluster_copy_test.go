@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// packagedSite is the three machines of docs/cluster.md. The directory of each stands for both directories of
+// packagedSite is the three machines of docs/guide/cluster.md. The directory of each stands for both directories of
 // the Debian package.
 type packagedSite struct {
 	*embeddedRig
@@ -86,7 +86,7 @@ func (s packagedSite) startHost(m *machine, text string) {
 	s.t.Helper()
 	must(s.t, s.dir, "cp", "zeoraid.token", "zeoraid.secret", s.home())
 	s.writeConfiguration(m, s.home(), text)
-	s.control(m, clusterBlock(s.t, "cluster.md", "systemctl enable"))
+	s.control(m, clusterBlock(s.t, "guide/cluster.md", "systemctl enable"))
 	must(s.t, s.home(), "sh", "-c", "test ! -e zeoraid.token && test ! -e zeoraid.secret")
 }
 
@@ -107,7 +107,7 @@ func (s packagedSite) launch() string {
 // create follows "Create the cluster", and returns the result of launch.
 func (s packagedSite) create() string {
 	s.t.Helper()
-	if out, status := s.paste(s.hosts[0], s.home(), clusterBlock(s.t, "cluster.md", "zeoraid init")); status != 0 {
+	if out, status := s.paste(s.hosts[0], s.home(), clusterBlock(s.t, "guide/cluster.md", "zeoraid init")); status != 0 {
 		s.t.Fatal(out)
 	}
 	return s.launch()
@@ -179,10 +179,10 @@ func (s packagedSite) wantHistory(want string) {
 	}
 }
 
-// TestTheManualCopiesACluster follows "Copy a cluster" of docs/staging.md, with snapshots from different moments.
+// TestTheManualCopiesACluster follows "Copy a cluster" of docs/setups/staging.md, with snapshots from different moments.
 func TestTheManualCopiesACluster(t *testing.T) {
 	t.Parallel()
-	step := manual.Find(t, "staging.md", "systemctl stop")
+	step := manual.Find(t, "setups/staging.md", "systemctl stop")
 	setAside := step.Text
 	production, staging := newPackagedSite(t, "10.0.0."), newPackagedSite(t, "10.0.1.")
 	text := production.create()
@@ -205,16 +205,16 @@ func TestTheManualCopiesACluster(t *testing.T) {
 		out, _ := staging.paste(m, m.dir, setAside)
 		step.Check(out)
 	}
-	staging.follow(staging.hosts[0], manual.Find(t, "staging.md", "sed -e"))
-	staging.follow(staging.hosts[0], manual.Find(t, "staging.md", "grep -E"))
+	staging.follow(staging.hosts[0], manual.Find(t, "setups/staging.md", "sed -e"))
+	staging.follow(staging.hosts[0], manual.Find(t, "setups/staging.md", "grep -E"))
 	if text := staging.launch(); strings.Contains(text, production.dir) || strings.Contains(text, production.network) {
 		t.Fatalf("the new file names production:\n%s", text)
 	}
 	if _, status := staging.paste(staging.hosts[0], staging.dir, setAside); status == 0 {
 		t.Fatal("a second paste removes the new identity")
 	}
-	staging.follow(staging.hosts[2], manual.Find(t, "staging.md", "zeoraid status"))
-	cleanUp := manual.Find(t, "staging.md", "rm -rf /var/lib")
+	staging.follow(staging.hosts[2], manual.Find(t, "setups/staging.md", "zeoraid status"))
+	cleanUp := manual.Find(t, "setups/staging.md", "rm -rf /var/lib")
 	if _, status := production.paste(one, one.dir, cleanUp.Text); status == 0 {
 		t.Fatal("the backup's key is deleted in production")
 	}

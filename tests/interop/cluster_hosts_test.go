@@ -14,14 +14,14 @@ import (
 )
 
 // TestTheManualChangesHosts follows "Add a host", "Replace a host" and "Remove a host" of
-// docs/cluster-operations.md on an external etcd while a client commits, and kills the leader after
+// docs/guide/cluster-operations.md on an external etcd while a client commits, and kills the leader after
 // each change. In the end none of the original backends is left, and the new ones hold every
 // acknowledged commit.
 func TestTheManualChangesHosts(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	serve, allHosts := clusterBlock(t, "cluster-etcd.md", "zeoraid serve"), clusterBlock(t, "cluster-etcd.md", "<cluster>")
+	serve, allHosts := clusterBlock(t, "setups/etcd.md", "zeoraid serve"), clusterBlock(t, "setups/etcd.md", "<cluster>")
 	s := newManualSite(ctx, t, "127.0.76.")
 
 	// One etcd member is enough, because the test does not change etcd.
@@ -47,11 +47,12 @@ func TestTheManualChangesHosts(t *testing.T) {
 	}
 	switchOver := func(n int) {
 		// The command is repeated, because the host may not be a standby yet.
-		s.succeeds(ctx, n, strings.Replace(clusterBlock(t, "cluster-operations.md", "zeoraid switchover two"), "two", hostNames[n-1], 1))
+		switchover := clusterBlock(t, "guide/cluster-operations.md", "zeoraid switchover two")
+		s.succeeds(ctx, n, strings.Replace(switchover, "two", hostNames[n-1], 1))
 	}
 
 	install(without("three"), 1, 2)
-	go io.Copy(io.Discard, s.types(ctx, 1, otherMembers.ReplaceAllString(clusterBlock(t, "cluster-etcd.md", "etcd --name"), "")).stdout)
+	go io.Copy(io.Discard, s.types(ctx, 1, otherMembers.ReplaceAllString(clusterBlock(t, "setups/etcd.md", "etcd --name"), "")).stdout)
 	startHost(1)
 	startHost(2)
 	f := newClientGroup(ctx, t, s.on(1, "10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100"), 1)
@@ -68,7 +69,8 @@ func TestTheManualChangesHosts(t *testing.T) {
 	reload := func(n int, says string) {
 		t.Helper()
 		// The command is repeated, because the leader may not have seen a restart yet.
-		if out := s.succeeds(ctx, n, clusterBlock(t, "cluster-operations.md", "Add a host > zeoraid reload")); !strings.Contains(out, says) {
+		block := clusterBlock(t, "guide/cluster-operations.md", "Add a host > zeoraid reload")
+		if out := s.succeeds(ctx, n, block); !strings.Contains(out, says) {
 			t.Fatalf("reload: %s", out)
 		}
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// manualSite simulates the three machines of docs/cluster-etcd.md. Each has its own address and
+// manualSite simulates the three machines of docs/setups/etcd.md. Each has its own address and
 // directories.
 type manualSite struct {
 	t       *testing.T
@@ -155,8 +155,8 @@ func TestTheManualMakesACluster(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	etcd, serve := clusterBlock(t, "cluster-etcd.md", "etcd --name"), clusterBlock(t, "cluster-etcd.md", "zeoraid serve")
-	configuration := clusterBlock(t, "cluster-etcd.md", "<cluster>")
+	etcd, serve := clusterBlock(t, "setups/etcd.md", "etcd --name"), clusterBlock(t, "setups/etcd.md", "zeoraid serve")
+	configuration := clusterBlock(t, "setups/etcd.md", "<cluster>")
 	s := newManualSite(ctx, t, "127.0.77.")
 	// The single server uses the cluster's first backend, at the same path.
 	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(configuration, "")
@@ -171,13 +171,13 @@ func TestTheManualMakesACluster(t *testing.T) {
 		machines[n] = append(machines[n], s.types(ctx, n+1, etcd))
 		go io.Copy(io.Discard, machines[n][0].stdout)
 	}
-	s.follow(ctx, 3, manual.Find(t, "cluster-etcd.md", "endpoint health"))
+	s.follow(ctx, 3, manual.Find(t, "setups/etcd.md", "endpoint health"))
 	if err := before.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	before.wait(ctx, t)
-	s.succeeds(ctx, 1, clusterBlock(t, "cluster-etcd.md", "/etc/zeoraid.token)"))
-	adopt := manual.Find(t, "cluster-operations.md", "-adopt")
+	s.succeeds(ctx, 1, clusterBlock(t, "setups/etcd.md", "/etc/zeoraid.token)"))
+	adopt := manual.Find(t, "guide/cluster-operations.md", "-adopt")
 	adopted, printed := s.types(ctx, 1, adopt.Text), new(testutil.Buffer)
 	go io.Copy(printed, adopted.stdout)
 	machines[0] = append(machines[0], adopted)
@@ -192,10 +192,10 @@ func TestTheManualMakesACluster(t *testing.T) {
 		machines[n-1] = append(machines[n-1], s.serves(s.types(ctx, n, serve)))
 	}
 	s.awaitStatusText(ctx, 3, "optimal: mirror 1: 3 of 3 backends in sync; led by one")
-	s.follow(ctx, 3, manual.Find(t, "cluster-etcd.md", "zeoraid status"))
-	s.follow(ctx, 3, manual.Find(t, "cluster-operations.md", "zeoraid switchover two"))
+	s.follow(ctx, 3, manual.Find(t, "setups/etcd.md", "zeoraid status"))
+	s.follow(ctx, 3, manual.Find(t, "guide/cluster-operations.md", "zeoraid switchover two"))
 	s.awaitStatusText(ctx, 1, "led by two")
-	s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "etcdctl compact"))
+	s.follow(ctx, 1, manual.Find(t, "setups/etcd.md", "etcdctl compact"))
 	f.allCommit(ctx, t, 3)
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)
@@ -204,7 +204,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	if err := os.Mkdir(s.on(1, "/var/lib/app"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	client := s.on(1, clusterBlock(t, "cluster.md", "<zeoclient>"))
+	client := s.on(1, clusterBlock(t, "guide/cluster.md", "<zeoclient>"))
 	out, err := command(ctx, testutil.Python(t), "-c", "import sys, ZODB.config; s = ZODB.config.storageFromString('%import ZEO\\n' + sys.argv[1]); assert len(s) > 0; s.close()", client).CombinedOutput()
 	if err != nil {
 		t.Errorf("%v: %s\n%s", err, out, client)
@@ -222,20 +222,20 @@ func TestTheManualMakesACluster(t *testing.T) {
 func (s *manualSite) replaceThirdMember(ctx context.Context, member *process, command string) *process {
 	t := s.t
 	t.Helper()
-	list := s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "member list"))
+	list := s.follow(ctx, 1, manual.Find(t, "setups/etcd.md", "member list"))
 	member.kill(ctx, t)
 	s.succeeds(ctx, 1, "etcdctl endpoint health") // during an election, a change could time out and yet take effect
 	id := regexp.MustCompile(`(\w+), started, three`).FindStringSubmatch(list)
 	if id == nil {
 		t.FailNow() // follow has reported it
 	}
-	remove := manual.Find(t, "cluster-etcd.md", "member remove")
+	remove := manual.Find(t, "setups/etcd.md", "member remove")
 	remove.Text = strings.Replace(remove.Text, "91bc3c398fb3c146", id[1], 1)
 	s.follow(ctx, 1, remove)
-	s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "member add"))
+	s.follow(ctx, 1, manual.Find(t, "setups/etcd.md", "member add"))
 	member = s.types(ctx, 3, strings.Replace(command, "etcd/zeoraid", "etcd/empty --initial-cluster-state existing", 1))
 	go io.Copy(io.Discard, member.stdout)
-	s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "endpoint health"))
+	s.follow(ctx, 1, manual.Find(t, "setups/etcd.md", "endpoint health"))
 	s.succeeds(ctx, 1, "zeoraid switchover two") // an election in etcd may have caused a failover
 	s.awaitStatusText(ctx, 1, "optimal: mirror 1: 3 of 3 backends in sync; led by two")
 	return member
@@ -250,7 +250,7 @@ func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, comma
 	<-etcd.Done()
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
 	s.awaitStatusText(ctx, 1, "this host could not lead")
-	restore := manual.Find(s.t, "cluster-operations.md", "zeoraid.conf -yes")
+	restore := manual.Find(s.t, "guide/cluster-operations.md", "zeoraid.conf -yes")
 	p := s.types(ctx, 1, strings.Replace(restore.Text, "-yes", "-host one -yes", 1))
 	out, _ := io.ReadAll(p.stdout)
 	p.wait(ctx, s.t)

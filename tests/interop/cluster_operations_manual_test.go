@@ -109,59 +109,59 @@ func (s packagedSite) connectPython(configuration string) (disconnect func()) {
 	}
 }
 
-// TestTheManualSetsUpAndChangesACluster follows docs/cluster.md, and the planned procedures of docs/cluster-operations.md.
+// TestTheManualSetsUpAndChangesACluster follows docs/guide/cluster.md, and the planned procedures of docs/guide/cluster-operations.md.
 func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 	t.Parallel()
 	s := newPackagedSite(t, "10.0.0.")
 	one, two, three := s.hosts[0], s.hosts[1], s.hosts[2]
-	s.follow(one, manual.Find(t, "cluster.md", "zeoraid init"))
+	s.follow(one, manual.Find(t, "guide/cluster.md", "zeoraid init"))
 	text := s.launch()
 	s.switchOver(one)
-	s.follow(three, manual.Find(t, "cluster.md", "zeoraid status"))
+	s.follow(three, manual.Find(t, "guide/cluster.md", "zeoraid status"))
 	s.store("first")
-	disconnect := s.connectPython(clusterBlock(t, "cluster.md", "<zeoclient>"))
-	s.follow(three, manual.Find(t, "cluster.md", "zeoraid clients"))
+	disconnect := s.connectPython(clusterBlock(t, "guide/cluster.md", "<zeoclient>"))
+	s.follow(three, manual.Find(t, "guide/cluster.md", "zeoraid clients"))
 	disconnect()
 
 	t.Log("a backup is added")
-	s.follow(one, manual.Find(t, "cluster.md", "zeoraid backup init"))
+	s.follow(one, manual.Find(t, "guide/cluster.md", "zeoraid backup init"))
 	for _, m := range s.others(one) {
 		must(t, s.home(), "cp", one.path("backup.key"), ".")
-		s.follow(m, manual.Find(t, "cluster.md", "600 backup.key"))
+		s.follow(m, manual.Find(t, "guide/cluster.md", "600 backup.key"))
 	}
-	text = strings.Replace(text, "</raidstorage>", clusterBlock(t, "cluster.md", "<backup offsite>")+"</raidstorage>", 1)
+	text = strings.Replace(text, "</raidstorage>", clusterBlock(t, "guide/cluster.md", "<backup offsite>")+"</raidstorage>", 1)
 	s.configure(text)
-	s.follow(two, manual.Find(t, "cluster.md", "zeoraid reload"))
-	s.follow(two, manual.Find(t, "cluster.md", "zeoraid backup status"))
+	s.follow(two, manual.Find(t, "guide/cluster.md", "zeoraid reload"))
+	s.follow(two, manual.Find(t, "guide/cluster.md", "zeoraid backup status"))
 	// The listed protection depends on the addresses, so this file keeps the page's. The check opens no connection.
 	unstarted := &machine{name: one.name, ip: one.ip, dir: s.home()}
 	must(t, one.dir, "cp", "zeoraid.token", "zeoraid.secret", "backup.key", unstarted.dir)
 	s.check(os.WriteFile(unstarted.path("zeoraid.conf"), []byte(s.paths(unstarted, text)), 0o600))
-	s.follow(unstarted, manual.Find(t, "security.md", "Secure the ports > zeoraid check"))
+	s.follow(unstarted, manual.Find(t, "guide/security.md", "Secure the ports > zeoraid check"))
 
 	t.Log("the configuration changes")
-	s.follow(two, manual.Find(t, "cluster-operations.md", "Check the cluster > zeoraid status"))
-	s.follow(three, manual.Find(t, "cluster-operations.md", "zeoraid switchover two"))
+	s.follow(two, manual.Find(t, "guide/cluster-operations.md", "Check the cluster > zeoraid status"))
+	s.follow(three, manual.Find(t, "guide/cluster-operations.md", "zeoraid switchover two"))
 	text = strings.ReplaceAll(text, "#pack-", "pack-")
 	s.configure(text)
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid check"))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Change the configuration > zeoraid reload"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "zeoraid check"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Change the configuration > zeoraid reload"))
 
 	s.addMoveAndRemoveAHost(text)
 	s.rotateTheSecret()
 	s.wantHistory("first four moved round1 round2 round3")
 
 	t.Log("clients need certificates")
-	s.follow(one, manual.Find(t, "security.md", "zeoraid.conf app"))
+	s.follow(one, manual.Find(t, "setups/certificates.md", "zeoraid.conf app"))
 	s.configure(strings.Replace(text, "<zeo>", "<zeo>\nclient-certificates true", 1))
 	for _, m := range s.hosts {
-		s.follow(m, manual.Find(t, "cluster-operations.md", "Restart the hosts > systemctl restart"))
+		s.follow(m, manual.Find(t, "guide/cluster-operations.md", "Restart the hosts > systemctl restart"))
 		s.settle()
 	}
 	s.switchOver(one)
 	two.refuses(embeddedZEO, "a client without a certificate", tls.Certificate{})
-	defer s.connectPython(clusterBlock(t, "security.md", "<clientstorage>"))()
-	s.follow(one, manual.Find(t, "security.md", "Require client certificates > zeoraid clients"))
+	defer s.connectPython(clusterBlock(t, "setups/certificates.md", "<clientstorage>"))()
+	s.follow(one, manual.Find(t, "setups/certificates.md", "Require client certificates > zeoraid clients"))
 }
 
 func (s packagedSite) addMoveAndRemoveAHost(original string) {
@@ -169,22 +169,22 @@ func (s packagedSite) addMoveAndRemoveAHost(original string) {
 	t.Log("a host is added")
 	four := s.newMachine("four")
 	s.hosts = append(hosts[:3:3], four)
-	text := strings.NewReplacer("</cluster>", clusterBlock(t, "cluster-operations.md", "<host four>")+"</cluster>",
-		"</raidstorage>", clusterBlock(t, "cluster-operations.md", "<filestorage third>")+"</raidstorage>").Replace(original)
+	text := strings.NewReplacer("</cluster>", clusterBlock(t, "guide/cluster-operations.md", "<host four>")+"</cluster>",
+		"</raidstorage>", clusterBlock(t, "guide/cluster-operations.md", "<filestorage third>")+"</raidstorage>").Replace(original)
 	s.configure(text)
 	must(t, one.dir, "cp", "zeoraid.token", "zeoraid.secret", "backup.key", four.dir)
 	s.serve(four)
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Add a host > zeoraid reload"))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Add a host > zeoraid status"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Add a host > zeoraid reload"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Add a host > zeoraid status"))
 	s.settle()
 	s.store("four")
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid verify"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "zeoraid verify"))
 
 	t.Log("the host gets another address")
 	four.ip = s.subnet + "5"
 	s.configure(strings.Replace(text, "10.0.0.4:", "10.0.0.5:", 1))
-	s.follow(four, manual.Find(t, "cluster-operations.md", "Change the address of one host > systemctl"))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Change the address of one host > zeoraid reload"))
+	s.follow(four, manual.Find(t, "setups/cluster-changes.md", "Change the address of one host > systemctl"))
+	s.follow(one, manual.Find(t, "setups/cluster-changes.md", "Change the address of one host > zeoraid reload"))
 	s.settle()
 	s.store("moved")
 
@@ -192,8 +192,8 @@ func (s packagedSite) addMoveAndRemoveAHost(original string) {
 	s.switchOver(one)
 	s.hosts = hosts
 	s.configure(original)
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Remove a host > zeoraid reload"))
-	s.follow(four, manual.Find(t, "cluster-operations.md", "Remove a host > systemctl"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Remove a host > zeoraid reload"))
+	s.follow(four, manual.Find(t, "guide/cluster-operations.md", "Remove a host > systemctl"))
 	s.settle()
 }
 
@@ -202,9 +202,9 @@ func (s packagedSite) rotateTheSecret() {
 	t.Log("the secret is rotated")
 	former, err := s.secrets.TLS(hostkey.Host)
 	s.check(err)
-	s.follow(s.hosts[0], manual.Find(t, "security.md", "mkdir rotation"))
+	s.follow(s.hosts[0], manual.Find(t, "setups/certificates.md", "mkdir rotation"))
 	for _, round := range []string{"round1", "round2", "round3"} {
-		step := manual.Find(t, "security.md", "600 rotation/round1")
+		step := manual.Find(t, "setups/certificates.md", "600 rotation/round1")
 		step.Text = strings.Replace(step.Text, "round1", round, 1)
 		s.secrets = strings.Fields(string(read(t, filepath.Join(s.home(), "rotation", round))))
 		for _, m := range s.hosts {
@@ -218,7 +218,7 @@ func (s packagedSite) rotateTheSecret() {
 	}
 }
 
-// TestTheManualRepairsACluster follows the procedures of docs/cluster-operations.md for damaged and lost hosts.
+// TestTheManualRepairsACluster follows the procedures of docs/guide/cluster-operations.md for damaged and lost hosts.
 func TestTheManualRepairsACluster(t *testing.T) {
 	t.Parallel()
 	s := newPackagedSite(t, "10.0.0.")
@@ -232,13 +232,13 @@ func TestTheManualRepairsACluster(t *testing.T) {
 			s.check(os.RemoveAll(m.dir))
 			s.startHost(m, text)
 		}
-		s.follow(one, manual.Find(t, "cluster-operations.md", "Replace a lost host > zeoraid status"))
+		s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Replace a lost host > zeoraid status"))
 		s.settle()
 	}
 
 	t.Log("the etcd data of a host is replaced")
 	before := two.identity()
-	s.follow(two, manual.Find(t, "cluster-operations.md", "1-state/etcd"))
+	s.follow(two, manual.Find(t, "guide/cluster-operations.md", "1-state/etcd"))
 	s.store("damaged")
 	s.settle()
 	two.hasNewMember(before)
@@ -253,7 +253,7 @@ func TestTheManualRepairsACluster(t *testing.T) {
 		_, status := one.run("status")
 		return containsAll(status, []string{"this host could not lead"})
 	})
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid switchover -force"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "zeoraid switchover -force"))
 	s.store("forced")
 	replace(two)
 
@@ -268,28 +268,28 @@ func TestTheManualRepairsACluster(t *testing.T) {
 	two.stop()
 	s.check(errors.Join(os.RemoveAll(two.dir), os.Rename(filepath.Join(s.dir, "snapshot"), two.dir)))
 	s.serve(two)
-	s.follow(one, manual.Find(t, "cluster-operations.md", "If one host was reverted > zeoraid status"))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid recover"))
+	s.follow(one, manual.Find(t, "setups/snapshots.md", "If one host was reverted > zeoraid status"))
+	s.follow(one, manual.Find(t, "setups/snapshots.md", "zeoraid recover"))
 	s.operate(one, "zeoraid status") // exits with 0 only without a warning
 	s.settle()
 
 	t.Log("most hosts are lost")
 	s.powerOff(two, three)
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Preview the restore > zeoraid restore"))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "zeoraid.conf -yes"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "Preview the restore > zeoraid restore"))
+	s.follow(one, manual.Find(t, "guide/cluster-operations.md", "zeoraid.conf -yes"))
 	s.store("restored")
 	replace(two, three)
 
 	t.Log("the cluster becomes a single server")
 	s.switchOver(one)
 	for _, m := range s.others(one) {
-		s.follow(m, manual.Find(t, "cluster-operations.md", "Convert a cluster to a single server > systemctl disable"))
+		s.follow(m, manual.Find(t, "setups/cluster-changes.md", "Convert a cluster to a single server > systemctl disable"))
 	}
-	s.follow(one, manual.Find(t, "cluster-operations.md", "Convert a cluster to a single server > systemctl stop"))
+	s.follow(one, manual.Find(t, "setups/cluster-changes.md", "Convert a cluster to a single server > systemctl stop"))
 	text = regexp.MustCompile(`(?s)\n<cluster>.*</cluster>|<filestorage second>.*?</filestorage>|host one\n|create-dir true`).ReplaceAllString(text, "")
 	s.hosts = s.hosts[:1]
 	s.configure(strings.Replace(text, "<raidstorage 1>", "<raidstorage 1>\nstate-dir /var/lib/zeoraid/1-state", 1))
-	s.follow(one, manual.Find(t, "cluster-operations.md", "former-cluster"))
+	s.follow(one, manual.Find(t, "setups/cluster-changes.md", "former-cluster"))
 	s.store("single")
 	if history := s.history(); !regexp.MustCompile(`^first damaged forced snapshot later .*restored single$`).MatchString(history) {
 		t.Errorf("the database has the transactions %q", history)

@@ -42,7 +42,7 @@ func releasedProgram(t *testing.T, commit string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// TestRollingUpgrade follows docs/upgrading.md while clients commit, among them the Python client of the last release, both
+// TestRollingUpgrade follows docs/guide/upgrading.md while clients commit, among them the Python client of the last release, both
 // directly and through the caching proxy of that release. The leadership moves between the releases in both directions,
 // by switchover and by kill -9, and one host is rolled back.
 func TestRollingUpgrade(t *testing.T) {

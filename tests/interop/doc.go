@@ -15,7 +15,7 @@
 // TestOfflineTools needs rsync, and RAIDSTORAGE_TOOLS with .ci/requirements-tools.txt.
 // RAIDSTORAGE_LOG=1 shows the servers' logs.
 //
-// TestTheManualTakesPloneToProduction follows docs/production.md on machines made of namespaces. It
+// TestTheManualTakesPloneToProduction follows docs/setups/plone-catalog.md on machines made of namespaces. It
 // needs root, overlayfs, ip and curl, and RAIDSTORAGE_PLONE: the Python of a virtual environment with
 // .ci/requirements-plone-pinned.txt. `.ci/run plone` runs it.
 //

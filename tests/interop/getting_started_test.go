@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// TestGettingStarted follows the tutorial in docs/getting-started.md, on free ports.
+// TestGettingStarted follows the tutorial in docs/guide/getting-started.md, on free ports.
 func TestGettingStarted(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -48,19 +48,19 @@ func TestGettingStarted(t *testing.T) {
 		step.Check(run(step.Text, 0))
 	}
 
-	serve := manual.Find(t, "getting-started.md", "zeoraid serve")
+	serve := manual.Find(t, "guide/getting-started.md", "zeoraid serve")
 	server := &raid{process: start(t, shell("exec "+strings.TrimSpace(serve.Text)+" -listen "+zeo+" -admin "+admin))}
 	serve.Check(server.readyLine(t))
-	follow(manual.Find(t, "getting-started.md", "Commit a transaction > import ZEO"))
-	optimal := manual.Find(t, "getting-started.md", "Check the mirror > zeoraid status")
+	follow(manual.Find(t, "guide/getting-started.md", "Commit a transaction > import ZEO"))
+	optimal := manual.Find(t, "guide/getting-started.md", "Check the database > zeoraid status")
 	awaitStatusTable(t, optimal, func(block string) string { return run(block, 0) })
 
-	follow(manual.Find(t, "getting-started.md", "zeoraid disable"))
-	degraded := manual.Find(t, "getting-started.md", "2. Look at the degraded mirror > zeoraid status")
+	follow(manual.Find(t, "guide/getting-started.md", "zeoraid disable"))
+	degraded := manual.Find(t, "guide/getting-started.md", "Look at the degraded database > zeoraid status")
 	degraded.Check(run(onWideTerminal(degraded.Text), 2))
-	follow(manual.Find(t, "getting-started.md", "3. Commit with one backend > import ZEO"))
-	follow(manual.Find(t, "getting-started.md", "zeoraid recover"))
-	follow(manual.Find(t, "getting-started.md", "zeoraid verify"))
+	follow(manual.Find(t, "guide/getting-started.md", "Commit with one backend > import ZEO"))
+	follow(manual.Find(t, "guide/getting-started.md", "zeoraid recover"))
+	follow(manual.Find(t, "guide/getting-started.md", "zeoraid verify"))
 	run(optimal.Text, 0)
 	server.stop(ctx, t)
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// TestLimitedClient follows "Limit a client" of docs/security.md in a cluster.
+// TestLimitedClient follows "Limit a client" of docs/setups/certificates.md in a cluster.
 // It also checks the audit trail of a client without a limit.
 func TestLimitedClient(t *testing.T) {
 	t.Parallel()
@@ -29,7 +29,7 @@ func TestLimitedClient(t *testing.T) {
 	r.switchOver(one)
 
 	dir, app := t.TempDir(), two.issue().section
-	step := manual.Find(t, "security.md", "Limit a client > zeoraid certificate")
+	step := manual.Find(t, "setups/certificates.md", "Limit a client > zeoraid certificate")
 	issue := strings.NewReplacer("zeoraid certificate", `"$0" certificate`, "/etc/zeoraid", two.dir).Replace(step.Text)
 	if _, text, status := output(t, dir, "sh", "-c", strings.Replace(issue, "catalog", "katalog", 1), current); status != 2 || !strings.Contains(text, `no storage "katalog"; it has 1, catalog`) {
 		t.Errorf("a misspelled storage: status %d: %s", status, text)

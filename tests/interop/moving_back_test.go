@@ -36,10 +36,10 @@ func TestReturnedContentSurvivesThePacksOfTheOldServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	list := manual.Find(t, "moving.md", "zeoraid log")
-	pack := manual.Find(t, "moving.md", "zeoraid pack")
-	back := manual.Find(t, "moving.md", "bin/zeoserver start")
-	change := manual.Find(t, "moving.md", "bin/zeoserver stop")
+	list := manual.Find(t, "guide/moving.md", "zeoraid log")
+	pack := manual.Find(t, "guide/moving.md", "zeoraid pack")
+	back := manual.Find(t, "guide/moving.md", "bin/zeoserver start")
+	change := manual.Find(t, "guide/moving.md", "bin/zeoserver stop")
 	s := newSite(ctx, t)
 	inMirror := func(name, block string) string {
 		t.Helper()
@@ -56,7 +56,7 @@ func TestReturnedContentSurvivesThePacksOfTheOldServer(t *testing.T) {
 	}
 	pythonOutput(ctx, t, "returned.py", "create", s.root+"/var")
 	s.follow(ctx, t, back)
-	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid init -from"))
+	s.follow(ctx, t, manual.Find(t, "guide/moving.md", "zeoraid init -from"))
 	s.follow(ctx, t, change)
 	s.requireIdenticalBackends(ctx, t)
 

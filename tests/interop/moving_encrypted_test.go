@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// TestASiteWithEncryptedRecordsMovesIn uses the section of docs/moving.md that replaces <serverencryptingstorage>.
+// TestASiteWithEncryptedRecordsMovesIn uses the section of docs/setups/other-storages.md that replaces <serverencryptingstorage>.
 func TestASiteWithEncryptedRecordsMovesIn(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -21,7 +21,7 @@ func TestASiteWithEncryptedRecordsMovesIn(t *testing.T) {
 	dir, program := t.TempDir(), build(ctx, t)
 	old, conf := filepath.Join(dir, "zeo.conf"), filepath.Join(dir, "zeoraid.conf")
 	pythonOutput(ctx, t, "encrypted.py", "create", filepath.Join(dir, "Data.fs"))
-	section := strings.ReplaceAll(manual.Find(t, "moving.md", "pack-gc false").Text, "/srv/plone/var/filestorage", dir)
+	section := strings.ReplaceAll(manual.Find(t, "setups/other-storages.md", "pack-gc false").Text, "/srv/plone/var/filestorage", dir)
 	check(t, os.WriteFile(old, []byte("<zeo>\naddress "+freeAddress(t)+"\n</zeo>\n"+section), 0o600))
 	if out, err := command(ctx, program, "init", "-from", old, "-config", conf, filepath.Join(dir, "second")).CombinedOutput(); err != nil {
 		t.Fatalf("%v:\n%s", err, out)

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// TestMigrationMirrorsTwoZEOServers uses the configuration of docs/moving.md for two ZEO servers, one with
+// TestMigrationMirrorsTwoZEOServers uses the configuration of docs/setups/zeo-backends.md for two ZEO servers, one with
 // data and one empty.
 func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	t.Parallel()
@@ -46,7 +46,7 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	raid := &raid{program: build(ctx, t), zeo: freeAddress(t), admin: freeAddress(t)}
 	replace := strings.NewReplacer("0.0.0.0:8100", raid.zeo, "/srv/zeoraid", dir, " etc/", " "+dir+"/",
 		"db1:8100", first.address, "db2:8100", second.address)
-	conf := replace.Replace(manual.Find(t, "moving.md", "<zeoclient first>").Text)
+	conf := replace.Replace(manual.Find(t, "setups/zeo-backends.md", "<zeoclient first>").Text)
 	_, mirror, _ := strings.Cut(conf, "<raidstorage 1>")
 	conf += "<raidstorage catalog>" + strings.NewReplacer("1-state", "catalog-state", "</zeoclient>", "storage catalog\n</zeoclient>").Replace(mirror)
 	conf += "<admin>\n  address " + raid.admin + "\n</admin>\n"
@@ -58,11 +58,11 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(raid.program)+":"+os.Getenv("PATH"))
 		return cmd
 	}
-	serve := manual.Find(t, "moving.md", "zeoraid serve -config /srv/zeoraid")
+	serve := manual.Find(t, "setups/zeo-backends.md", "zeoraid serve -config /srv/zeoraid")
 	raid.process = start(t, shell("exec "+serve.Text))
 	serve.Check(strings.Replace(raid.readyLine(t), " catalog", "", 1))
 	want(raid.zeo, written)
-	status := manual.Find(t, "moving.md", "zeoraid status -config etc/")
+	status := manual.Find(t, "guide/moving.md", "zeoraid status -config etc/")
 	within(t, time.Minute, "both backends to be in sync", func() bool {
 		out, err := shell(onWideTerminal(status.Text)).Output()
 		if err == nil {
@@ -92,17 +92,17 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 }
 
 // TestMigrationMistakesProduceTheDocumentedMessages makes each mistake in the table of
-// docs/moving.md, in order. The table must contain the resulting message. The site has first followed the README.
+// docs/guide/moving.md, in order. The table must contain the resulting message. The site has first followed the README.
 func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	s := newSite(ctx, t)
-	s.follow(ctx, t, manual.Find(t, "moving.md", "bin/zeoserver start"))
+	s.follow(ctx, t, manual.Find(t, "guide/moving.md", "bin/zeoserver start"))
 	s.followReadme(ctx, t)
 	s.types(ctx, t, "rm var/filestorage/*.notes") // the mistakes are those of a first migration
 	written := s.count(ctx, t)
-	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid init -from"))
+	s.follow(ctx, t, manual.Find(t, "guide/moving.md", "zeoraid init -from"))
 	path := filepath.Join(s.root, "etc/zeoraid.conf")
 	good := strings.ReplaceAll(string(read(t, path)), "</raidstorage>", "  open-timeout 1\n</raidstorage>")
 	serveWith := func(conf string) string {
@@ -156,7 +156,7 @@ cp -a var/blobstorage-catalog $copy/blobs
 sed -i s/blob/junk/ "$(find $copy/blobs/0x00 -name '*.blob' | sort | tail -1)"
 zeoraid serve -config etc/zeoraid.conf -force 1/first`)
 	s.types(ctx, t, "zeoraid recover -wait second -mirror 1")
-	verify := manual.Find(t, "moving.md", "zeoraid verify")
+	verify := manual.Find(t, "guide/moving.md", "zeoraid verify")
 	verify.Text = strings.Replace(verify.Text, "verify", "verify -blobs", 1)
 	verify.Output = strings.Replace(verify.Output, "; blobs were not compared", "", 1)
 	if out := s.fails(ctx, t, verify.Text); !strings.Contains(out, "other contents") {
@@ -170,7 +170,7 @@ zeoraid serve -config etc/zeoraid.conf -force 1/first`)
 	}
 
 	rows := regexp.MustCompile("(?m)^\\| `([^`]+)`[^|]* \\|.*\\|.*\\|$").FindAllStringSubmatch(
-		strings.SplitAfter(string(read(t, "../../docs/moving.md")), "## What goes wrong")[1], -1)
+		strings.SplitAfter(string(read(t, "../../docs/guide/moving.md")), "## What goes wrong")[1], -1)
 	if len(rows) != len(said) {
 		t.Fatalf("the table has %d messages, and the test makes %d mistakes", len(rows), len(said))
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// site is the starting point of docs/moving.md: a buildout with one ZEO server for the storages 1 and
+// site is the starting point of docs/guide/moving.md: a buildout with one ZEO server for the storages 1 and
 // catalog, and additional disks.
 type site struct {
 	root    string
@@ -205,10 +205,10 @@ func (s *site) end(ctx context.Context, t *testing.T) {
 // requireIdenticalBackends waits until both replicas are in sync, and compares them.
 func (s *site) requireIdenticalBackends(ctx context.Context, t *testing.T) {
 	t.Helper()
-	status := manual.Find(t, "moving.md", "zeoraid status -config etc/")
+	status := manual.Find(t, "guide/moving.md", "zeoraid status -config etc/")
 	within(t, time.Minute, "both backends to be in sync", func() bool { return s.shell(ctx, status.Text).Run() == nil })
 	awaitStatusTable(t, status, func(block string) string { return s.types(ctx, t, block) })
-	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid verify"))
+	s.follow(ctx, t, manual.Find(t, "guide/moving.md", "zeoraid verify"))
 }
 
 // visitors is a client process that writes continuously.
@@ -245,21 +245,21 @@ func (v visitors) waited(t *testing.T, since string) time.Duration {
 	return longest
 }
 
-// TestASiteMovesInAndOut follows docs/moving.md from the first command to the last, while
+// TestASiteMovesInAndOut follows docs/guide/moving.md from the first command to the last, while
 // visitors write.
 func TestASiteMovesInAndOut(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	backup := manual.Find(t, "moving.md", "bin/repozo -B")
-	prepare := manual.Find(t, "moving.md", "zeoraid init -from")
-	change := manual.Find(t, "moving.md", "bin/zeoserver stop")
-	back := manual.Find(t, "moving.md", "bin/zeoserver start")
+	backup := manual.Find(t, "guide/moving.md", "bin/repozo -B")
+	prepare := manual.Find(t, "guide/moving.md", "zeoraid init -from")
+	change := manual.Find(t, "guide/moving.md", "bin/zeoserver stop")
+	back := manual.Find(t, "guide/moving.md", "bin/zeoserver start")
 	s := newSite(ctx, t)
 	s.follow(ctx, t, back) // start the original site
 	v := s.visitors(ctx, t)
 	v.waited(t, "before")
-	s.types(ctx, t, quoted(t, "docs/moving.md", "zeoraid fs check"))
+	s.types(ctx, t, quoted(t, "docs/guide/moving.md", "zeoraid fs check"))
 	s.followForEach(ctx, t, backup)
 
 	s.follow(ctx, t, prepare)
@@ -279,7 +279,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	s.types(ctx, t, "printf '\\177\\0\\0\\0\\0\\0\\0\\1' | tee -a var/filestorage/Data.fs var/filestorage/catalog.fs")
 	s.types(ctx, t, "zeoraid serve -config etc/zeoraid.conf")
 	s.requireIdenticalBackends(ctx, t)
-	s.types(ctx, t, quoted(t, "docs/moving.md", "zeoraid verify -blobs -repair"))
+	s.types(ctx, t, quoted(t, "docs/guide/moving.md", "zeoraid verify -blobs -repair"))
 	s.end(ctx, t)
 	s.follow(ctx, t, back)
 	if gap := v.waited(t, "back to one server"); gap > most {
@@ -296,8 +296,8 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	v.end(ctx, t)
 	written := s.count(ctx, t)
 
-	s.followForEach(ctx, t, manual.Find(t, "moving.md", "bin/repozo -R"))
-	s.followForEach(ctx, t, manual.Find(t, "moving.md", "/mnt/backup/blobs -yes"))
+	s.followForEach(ctx, t, manual.Find(t, "setups/archives.md", "bin/repozo -R"))
+	s.followForEach(ctx, t, manual.Find(t, "setups/archives.md", "/mnt/backup/blobs -yes"))
 	s.requireIdenticalBackends(ctx, t)
 	restored := s.count(ctx, t)
 	for i := range restored {

@@ -4,7 +4,7 @@ package interop_test
 
 // intendedDifference is a way in which zeoraid answers differently from runzeo, on every path.
 type intendedDifference struct {
-	text     string            // its item in docs/compatibility.md
+	text     string            // its item in docs/reference/compatibility.md
 	outcomes map[string]string // of zeoraid, by line of testdata/operations.txt
 }
 

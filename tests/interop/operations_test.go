@@ -97,7 +97,7 @@ func withIntendedDifferences(t *testing.T, oracle []operation) []operation {
 
 func TestTheManualListsTheIntendedDifferences(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/compatibility.md")
+	page, err := os.ReadFile("../../docs/reference/compatibility.md")
 	check(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## Differences from `runzeo`\n")
 	section, _, _ = strings.Cut(section, "\n## ")

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// productionSite is the machines of docs/production.md.
+// productionSite is the machines of docs/setups/plone-catalog.md.
 type productionSite struct {
 	*productionNetwork
 	venv          string // has Plone
@@ -23,8 +23,8 @@ type productionSite struct {
 	key           string // the copy in the password manager
 }
 
-// TestTheManualTakesPloneToProduction follows docs/production.md with its cluster and Plone, which runs as
-// root. Shared directories hold the backups and the mail. Package systemtests has the steps that need apt,
+// TestTheManualTakesPloneToProduction follows docs/setups/plone-catalog.md, with the guide's drill and rehearsal.
+// Plone runs as root. Shared directories hold the backups and the mail. Package systemtests has the steps that need apt,
 // systemd, NFS or a mail server.
 func TestTheManualTakesPloneToProduction(t *testing.T) {
 	t.Parallel()
@@ -44,21 +44,21 @@ func TestTheManualTakesPloneToProduction(t *testing.T) {
 	s.createArchives()
 	s.startCluster()
 	s.connectPlone()
-	s.two.repeat(manual.Find(t, "production.md", "zeoraid backup status"), 0)
+	s.two.repeat(manual.Find(t, "setups/plone-catalog.md", "zeoraid backup status"), 0)
 	s.runDrill()
 	s.checkPacks()
 	s.rehearseRestore()
 }
 
 func (s *productionSite) installPackage(m *productionMachine) {
-	m.follow(manual.Find(s.t, "production.md", "addgroup --system"))
+	m.follow(manual.Find(s.t, "guide/backup.md", "addgroup --system"))
 	m.run("sh '" + s.source + "/packaging/debian/postinst' configure")
 }
 
 func (s *productionSite) createArchives() {
 	t := s.t
-	s.boot("files", "rw").run(manual.Find(t, "production.md", "install -d -o 850").Text)
-	s.one.follow(manual.Find(t, "production.md", "zeoraid backup init"))
+	s.boot("files", "rw").run(manual.Find(t, "guide/backup.md", "install -d -o 850").Text)
+	s.one.follow(manual.Find(t, "setups/plone-catalog.md", "zeoraid backup init"))
 	s.key = s.one.run("cat backup.key")
 }
 
@@ -71,20 +71,21 @@ func (m *productionMachine) startHost() {
 
 func (s *productionSite) startCluster() {
 	t := s.t
-	s.one.follow(manual.Find(t, "production.md", "zeoraid init"))
+	s.one.follow(manual.Find(t, "setups/plone-catalog.md", "zeoraid init"))
 	// The only change to the page: a busy machine must not cause a failover.
-	s.one.write("zeoraid.conf", strings.Replace(manual.Find(t, "production.md", "<cluster>").Text, "<cluster>\n", "<cluster>\nlease 10s\n", 1))
+	configuration := manual.Find(t, "setups/plone-catalog.md", "<cluster>").Text
+	s.one.write("zeoraid.conf", strings.Replace(configuration, "<cluster>\n", "<cluster>\nlease 10s\n", 1))
 	for _, m := range s.hosts {
 		for _, name := range []string{"zeoraid.conf", "zeoraid.token", "zeoraid.secret", "backup.key"} {
 			m.write(name, string(read(t, s.one.path(name))))
 		}
-		m.follow(manual.Find(t, "production.md", "zeoraid check"))
+		m.follow(manual.Find(t, "setups/plone-catalog.md", "zeoraid check"))
 	}
 	for _, m := range s.hosts {
 		m.run("rm zeoraid.token zeoraid.secret backup.key")
 		m.startHost()
 	}
-	status := manual.Find(t, "production.md", "Start the hosts > zeoraid status")
+	status := manual.Find(t, "setups/plone-catalog.md", "Start the hosts > zeoraid status")
 	for _, m := range s.hosts {
 		m.repeat(status, 0)
 	}
@@ -93,18 +94,18 @@ func (s *productionSite) startCluster() {
 func (s *productionSite) createInstance(m *productionMachine) {
 	m.run("mkdir -p /srv/plone && ln -s '" + s.venv + "' /srv/plone/venv")
 	m.dir = "/srv/plone"
-	m.run(manual.Find(s.t, "production.md", "mkwsgiinstance").Text, "admin\n", productionPassword, productionPassword)
+	m.run(manual.Find(s.t, "setups/plone-catalog.md", "mkwsgiinstance").Text, "admin\n", productionPassword, productionPassword)
 }
 
 func (s *productionSite) connectPlone() {
 	t, app := s.t, s.app
 	s.createInstance(app)
-	app.write("instance/etc/zope.conf", manual.Find(t, "production.md", "Create an instance > <zodb_db").Text)
-	app.write("create_site.py", manual.Find(t, "production.md", "import transaction").Text)
-	app.follow(manual.Find(t, "production.md", "zconsole run"))
-	app.serve(manual.Find(t, "production.md", "Start Plone and store a file > runwsgi"))
+	app.write("instance/etc/zope.conf", manual.Find(t, "setups/plone-catalog.md", "Create an instance > <zodb_db").Text)
+	app.write("create_site.py", manual.Find(t, "setups/plone-catalog.md", "import transaction").Text)
+	app.follow(manual.Find(t, "setups/plone-catalog.md", "zconsole run"))
+	app.serve(manual.Find(t, "setups/plone-catalog.md", "Start Plone and store a file > runwsgi"))
 	before := s.lastTransactions()
-	s.upload(manual.Find(t, "production.md", "Stored before"), "")
+	s.upload(manual.Find(t, "setups/plone-catalog.md", "Stored before"), "")
 	for i, tid := range s.lastTransactions() {
 		if tid == before[i] {
 			t.Errorf("the upload has not changed both databases: one still ends at %s", tid)
@@ -145,21 +146,21 @@ func (s *productionSite) lastTransactions() (tids [2]string) {
 
 func (s *productionSite) runDrill() {
 	t := s.t
-	s.two.follow(manual.Find(t, "production.md", "zeoraid switchover"))
-	s.two.repeat(manual.Find(t, "production.md", "Start the hosts > zeoraid status"), 0)
+	s.two.follow(manual.Find(t, "guide/cluster-operations.md", "Switch off the leader > zeoraid switchover"))
+	s.two.repeat(manual.Find(t, "setups/plone-catalog.md", "Start the hosts > zeoraid status"), 0)
 	s.one.run("ip link set eth0 down && kill -KILL -$(cat /run/pid)") // no peer sees a connection close
-	s.upload(manual.Find(t, "production.md", "Stored during"), "")
-	s.two.repeat(manual.Find(t, "production.md", "Check that Plone still commits > zeoraid status"), 2)
-	s.awaitMail(manual.Find(t, "production.md", "member-failed").Text)
+	s.upload(manual.Find(t, "setups/plone-catalog.md", "Stored during"), "")
+	s.two.repeat(manual.Find(t, "guide/cluster-operations.md", "Check the survivors > zeoraid status"), 2)
+	s.awaitMail(manual.Find(t, "guide/cluster-operations.md", "member-failed").Text)
 	s.one.run("ip link set eth0 up")
 	s.one.startHost()
-	s.two.repeat(manual.Find(t, "production.md", "Bring the host back > zeoraid status"), 0)
-	s.two.repeat(manual.Find(t, "production.md", "zeoraid backup status"), 0)
+	s.two.repeat(manual.Find(t, "guide/cluster-operations.md", "Bring the host back > zeoraid status"), 0)
+	s.two.repeat(manual.Find(t, "setups/plone-catalog.md", "zeoraid backup status"), 0)
 }
 
 func (s *productionSite) checkPacks() {
 	t := s.t
-	pack := manual.Find(t, "production.md", "zeoraid pack")
+	pack := manual.Find(t, "setups/plone-catalog.md", "zeoraid pack")
 	references := "venv/bin/python '" + s.source + "/tests/interop/testdata/production/references.py' "
 	s.app.run(references + "create")
 	out := s.two.run(pack.Text)
@@ -179,28 +180,29 @@ func (s *productionSite) rehearseRestore() {
 	m.dir = m.home
 	m.write("backup.key", s.key)
 
-	m.write("rehearsal.conf", manual.Find(t, "production.md", "<filestorage copy>").Text)
-	preview := manual.Find(t, "production.md", "Restore both databases > install -d")
+	m.write("rehearsal.conf", manual.Find(t, "guide/backup.md", "<filestorage copy>").Text)
+	preview := manual.Find(t, "guide/backup.md", "Restore the databases > install -d")
 	var out string
 	awaitPreview := func(texts ...string) {
 		s.await(func() error { out = m.run(preview.Text); return containsAll(out, texts) })
 	}
 	// The archive of the catalog misses the last upload, which a consistent restore must omit in main too.
-	upload := manual.Find(t, "production.md", "Stored before")
+	upload := manual.Find(t, "setups/plone-catalog.md", "Stored before")
 	s.upload(upload, "archived.txt")
 	point := s.lastTransactions()
 	awaitPreview("up to "+point[0], "up to "+point[1])
-	s.two.run("chmod -R a-w /srv/backup/catalog")
+	s.two.run("chmod -R a-w /mnt/backup/catalog")
 	s.upload(upload, "split.txt")
 	awaitPreview("ends at "+s.lastTransactions()[0], "ends at "+point[1])
 	preview.Check(out)
-	m.follow(manual.Find(t, "production.md", "rehearsal.conf -yes"))
-	m.serve(manual.Find(t, "production.md", "zeoraid serve"))
+	m.follow(manual.Find(t, "guide/backup.md", "rehearsal.conf -yes"))
+	m.serve(manual.Find(t, "guide/backup.md", "zeoraid serve"))
 
 	m.dir = "/srv/plone"
-	m.write("instance/etc/zope.conf", manual.Find(t, "production.md", "Read the restored site > <zodb_db").Text)
-	m.serve(manual.Find(t, "production.md", "Read the restored site > runwsgi"))
-	m.follow(manual.Find(t, "production.md", "@search"))
+	local := strings.NewReplacer("10.0.0.1:8100", "127.0.0.1:8100", "server 10.0.0.2:8100", "")
+	m.write("instance/etc/zope.conf", local.Replace(manual.Find(t, "setups/plone-catalog.md", "<zodb_db").Text))
+	m.serve(manual.Find(t, "setups/plone-catalog.md", "runwsgi"))
+	m.follow(manual.Find(t, "setups/plone-catalog.md", "@search"))
 	for name, want := range map[string]string{"archived.txt": "200", "split.txt": "404"} {
 		if got := m.run("curl -sS -o /dev/null -w '%{http_code}' http://127.0.0.1:8080/Plone/++api++/" + name); got != want {
 			t.Errorf("the restored site answers %s for %s, want %s", got, name, want)

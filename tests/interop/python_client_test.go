@@ -21,7 +21,7 @@ func withPythonClient(t *testing.T) []string {
 	return append(os.Environ(), "PYTHONPATH="+source)
 }
 
-// TestPythonClient runs python/tests/client/client_tests.py, including the examples of docs/client.md.
+// TestPythonClient runs python/tests/client/client_tests.py, including the examples of docs/guide/client.md.
 func TestPythonClient(t *testing.T) {
 	t.Parallel()
 	for _, run := range []struct {

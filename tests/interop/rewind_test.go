@@ -41,7 +41,7 @@ func TestViewAndRewindInACluster(t *testing.T) {
 	c.stopAll(ctx)
 }
 
-// viewAndRewind runs the examples of docs/restore.md. Commands go to server, and Python clients to
+// viewAndRewind runs the examples of docs/guide/restore.md. Commands go to server, and Python clients to
 // a proxy for the ZEO addresses.
 func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ...string) {
 	t.Helper()
@@ -58,8 +58,9 @@ func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ..
 		}
 		return strings.Replace(block.Text, " -config /etc/zeoraid/zeoraid.conf", "", 1)
 	}
-	cmd := command(ctx, testutil.Python(t), script, address, example("restore-reference.md", "ZEO.client("), example("restore-reference.md", "<demostorage>"),
-		example("restore.md", "-to 10:41"), example("restore.md", "-to 040c5e9ef1e2d3c4"))
+	cmd := command(ctx, testutil.Python(t), script, address,
+		example("reference/recovery.md", "ZEO.client("), example("reference/recovery.md", "<demostorage>"),
+		example("guide/restore.md", "-to 10:41"), example("guide/restore.md", "-to 040c5e9ef1e2d3c4"))
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(cmd.Environ(), "ZEORAID_ADMIN="+server.admin, "PATH="+filepath.Dir(server.program)+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil || !strings.HasSuffix(string(out), "done\n") {

@@ -60,7 +60,7 @@ func TestKernelSettingEndsTheWaitAfterANetworkCut(t *testing.T) {
 	defer cancel()
 	must(t, "", "ip", "link", "set", "lo", "up")
 	server := serveLargeBlobs(ctx, t)
-	must(t, "", "sh", "-c", manual.Find(t, "runbooks.md", "sysctl").Text)
+	must(t, "", "sh", "-c", manual.Find(t, "setups/clients.md", "sysctl").Text)
 	client := startPython(ctx, t, "testdata/downloads.py", "idle", server.zeo, t.TempDir())
 	lines := bufio.NewScanner(client.stdout)
 	await := func(line string) {

@@ -153,7 +153,7 @@ func archiveFeatures() []feature {
 	}
 }
 
-// TestSpeedOfFeatures prints the table of docs/performance.md: the CPU time of each feature, its ratio to
+// TestSpeedOfFeatures prints the table of docs/reference/performance.md: the CPU time of each feature, its ratio to
 // that of the Python peer, and its growth from a tenth of the size. Rows are the subtests
 // GROUP/FEATURE/SHAPE, so that -run 'Features/ZEO/iterator/tiny' measures one.
 func TestSpeedOfFeatures(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These tests hold the two-phase commit contract of docs/guarantees.md: a fault that exists at the vote is
+// These tests hold the two-phase commit contract of docs/reference/guarantees.md: a fault that exists at the vote is
 // reported by the vote, and nothing that the server does afterwards fails the finish. One Python transaction
 // writes to two databases, so a late failure would commit only half of it.
 

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// folderRunbook runs the code blocks of "Get a folder back" in docs/restore.md, and of "Undelete" in its reference.
+// folderRunbook runs the code blocks of "Get a folder back" in docs/guide/restore.md, and of "Undelete" in its reference.
 type folderRunbook struct {
 	*testing.T
 	dir, path string // the working directory, and PATH
@@ -74,7 +74,7 @@ func (r *folderRunbook) startEditor(ctx context.Context) func(commands ...string
 	for name, text := range map[string]string{
 		"zope.conf":   fmt.Sprintf(conf, filepath.Join(r.dir, "blobs")),
 		"editor.conf": fmt.Sprintf(conf, filepath.Join(r.dir, "editor-blobs")),
-		"script.py":   manual.Find(r.T, "restore.md", "import undelete").Text,
+		"script.py":   manual.Find(r.T, "reference/recovery.md", "import undelete").Text,
 		// As pip writes it.
 		"bin/zeoraid-undelete": "#!/usr/bin/env python\nimport sys\nfrom zeoraid.undelete import main\nif __name__ == '__main__':\n    sys.exit(main())\n",
 	} {
@@ -113,9 +113,9 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	r := &folderRunbook{T: t, dir: dir, server: raid.zeo, wheel: wheel,
 		path: filepath.Join(dir, "bin") + ":" + filepath.Dir(raid.program) + ":" + filepath.Dir(interpreter(t, "RAIDSTORAGE_ZOPE")) + ":" + os.Getenv("PATH")}
 	r.run("zeoraid backup init backup -key-file backup.key", 0, "")
-	export := manual.Find(t, "restore.md", "zeoraid export")
-	undelete := manual.Find(t, "restore-reference.md", "-oid 0000000000001a2b -yes")
-	fromArchive := manual.Find(t, "restore-reference.md", "-dest 127").WithoutOutput()
+	export := manual.Find(t, "reference/recovery.md", "zeoraid export")
+	undelete := manual.Find(t, "reference/recovery.md", "-oid 0000000000001a2b -yes")
+	fromArchive := manual.Find(t, "reference/recovery.md", "-dest 127").WithoutOutput()
 	edit := r.startEditor(ctx)
 	pack := func() { raid.expect(ctx, t, 0, "", "pack") }
 
@@ -123,16 +123,16 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	edit("create news parents", "create events parents", "create plain", "delete news", "create later")
 	r.find("news")
 	r.run(r.local(export), 3, "zeoraid undelete")
-	r.follow(manual.Find(t, "restore.md", "1. List the deletions > zeoraid-undelete"), r.tid+" .* 3 items  /site/news")
-	r.follow(manual.Find(t, "restore.md", "2. Preview the return > zeoraid-undelete"), "3 items would return to /site/news")
-	r.follow(manual.Find(t, "restore.md", "zconsole").WithoutOutput(), "3 items would return to /site/news")
-	r.follow(manual.Find(t, "restore.md", "/Plone/news -yes"), "3 items returned to /site/news")
+	r.follow(manual.Find(t, "guide/restore.md", "1. List the deletions > zeoraid-undelete"), r.tid+" .* 3 items  /site/news")
+	r.follow(manual.Find(t, "guide/restore.md", "2. Preview the return > zeoraid-undelete"), "3 items would return to /site/news")
+	r.follow(manual.Find(t, "reference/recovery.md", "zconsole").WithoutOutput(), "3 items would return to /site/news")
+	r.follow(manual.Find(t, "guide/restore.md", "/Plone/news -yes"), "3 items returned to /site/news")
 	edit("check news events plain later", "ordered news events plain later")
 
 	t.Log("without Zope")
 	edit("delete news")
 	r.find("news")
-	r.follow(manual.Find(t, "restore-reference.md", "undelete 127.0.0.1:8100 -oid"), "(?s)with 1 blob.*still in use.*dry run")
+	r.follow(manual.Find(t, "reference/recovery.md", "undelete 127.0.0.1:8100 -oid"), "(?s)with 1 blob.*still in use.*dry run")
 	r.follow(undelete, "zeoraid-undelete -config zope.conf -oid "+r.oid)
 	r.run("zconsole run zope.conf script.py "+r.oid, 0, `\[\]`)
 	edit("check news events plain later")
@@ -141,7 +141,7 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	t.Log("export and import")
 	edit("delete plain")
 	r.find("plain")
-	r.follow(manual.Find(t, "restore.md", "-json"), `"tid": "`+r.tid+`", "oid": "`+r.oid)
+	r.follow(manual.Find(t, "reference/recovery.md", "-json"), `"tid": "`+r.tid+`", "oid": "`+r.oid)
 	r.follow(export, "with 1 blob")
 	edit("load "+filepath.Join(dir, "folder.zexp"), "check news events plain later")
 
@@ -154,7 +154,7 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	r.follow(fromArchive, "with 1 blob")
 	pack() // too early: it removes the folder again
 	r.follow(fromArchive, "with 1 blob")
-	preview := manual.Find(t, "restore.md", "-source").WithoutOutput()
+	preview := manual.Find(t, "guide/restore.md", "-source").WithoutOutput()
 	r.follow(preview, "3 items would return to /site/events")
 	r.run(r.local(preview)+" -yes", 0, "3 items returned to /site/events")
 	pack()

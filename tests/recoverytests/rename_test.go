@@ -39,15 +39,15 @@ func TestRenamedDatabaseKeepsItsDataAndBackup(t *testing.T) {
 			if s.isCluster() {
 				leader.refuse("zeoraid check -config zeoraid.conf", "Rename a database")
 				for _, h := range s.hosts {
-					h.run(local.Replace(manual.Find(t, "operating.md", "shop/server.json").Text))
+					h.run(local.Replace(manual.Find(t, "setups/sites.md", "shop/server.json").Text))
 				}
-				leader.run(local.Replace(manual.Find(t, "operating.md", "store/offsite").Text))
+				leader.run(local.Replace(manual.Find(t, "setups/sites.md", "store/offsite").Text))
 			}
 			s.startAll()
 			leader = s.awaitHealthy()
 			leader.awaitStatus("if you have renamed it", true)
 			for _, db := range databases() {
-				leader.run(strings.Replace(local.Replace(manual.Find(t, "operating.md", "-mirror main shop").Text), "main", db, 1))
+				leader.run(strings.Replace(local.Replace(manual.Find(t, "setups/sites.md", "-mirror main shop").Text), "main", db, 1))
 			}
 			leader.awaitStatus("referrer-missing", false)
 

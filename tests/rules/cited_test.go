@@ -9,23 +9,23 @@ import (
 	"testing"
 )
 
-// listedRules returns the number of rows that each rule has in docs/rules.md.
+// listedRules returns the number of rows that each rule has in docs/develop/rules.md.
 func listedRules(t *testing.T) map[string]int {
 	t.Helper()
 	known := make(map[string]int)
-	for _, m := range regexp.MustCompile(`(?m)^\| ([A-Z][0-9]+) \|`).FindAllStringSubmatch(read(t, "docs/rules.md"), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^\| ([A-Z][0-9]+) \|`).FindAllStringSubmatch(read(t, "docs/develop/rules.md"), -1) {
 		known[m[1]]++
 	}
 	return known
 }
 
-// TestCitedRules checks that each rule cited in a comment appears exactly once in docs/rules.md.
+// TestCitedRules checks that each rule cited in a comment appears exactly once in docs/develop/rules.md.
 func TestCitedRules(t *testing.T) {
 	t.Parallel()
 	known := listedRules(t)
 	for rule, n := range known {
 		if n > 1 {
-			t.Errorf("docs/rules.md has %s %d times", rule, n)
+			t.Errorf("docs/develop/rules.md has %s %d times", rule, n)
 		}
 	}
 	cited := regexp.MustCompile(`\b[A-HJ-NPRSVWY][0-9]{1,2}\b`)
@@ -37,7 +37,7 @@ func TestCitedRules(t *testing.T) {
 		for _, group := range f.file.Comments {
 			for _, rule := range cited.FindAllString(group.Text(), -1) {
 				if found++; known[rule] == 0 {
-					t.Errorf("%s: %s is not in docs/rules.md", f.at(group), rule)
+					t.Errorf("%s: %s is not in docs/develop/rules.md", f.at(group), rule)
 				}
 			}
 		}
@@ -48,7 +48,7 @@ func TestCitedRules(t *testing.T) {
 }
 
 // TestEachRuleHasOneCounterexampleInATest checks the comment paragraphs that lead from a rule in
-// docs/rules.md to its test.
+// docs/develop/rules.md to its test.
 func TestEachRuleHasOneCounterexampleInATest(t *testing.T) {
 	t.Parallel()
 	known := listedRules(t)
@@ -59,7 +59,7 @@ func TestEachRuleHasOneCounterexampleInATest(t *testing.T) {
 			rule := m[1]
 			files[rule] = append(files[rule], name)
 			if known[rule] == 0 {
-				t.Errorf("%s has a counterexample of rule %s, which is not in docs/rules.md", name, rule)
+				t.Errorf("%s has a counterexample of rule %s, which is not in docs/develop/rules.md", name, rule)
 			}
 		}
 	}
@@ -115,7 +115,7 @@ func TestNamedFiles(t *testing.T) {
 			found += look(f.at(group), group.Text())
 		}
 	}
-	for _, page := range []string{"docs/internals.md", "docs/rules.md"} {
+	for _, page := range []string{"docs/develop/internals.md", "docs/develop/rules.md"} {
 		found += look(page, read(t, page))
 	}
 	if found < 100 {

@@ -36,7 +36,7 @@ func TestEachConditionalStepNamesItsTest(t *testing.T) {
 		s.functions(func(f *ast.FuncDecl) { exists[f.Name.Name] = true })
 	}
 	var unlisted []string
-	for _, page := range []string{"README.md", "docs/moving.md", "docs/runbooks.md"} {
+	for _, page := range []string{"README.md", "docs/guide/moving.md", "docs/guide/runbooks.md"} {
 		for _, condition := range conditions(read(t, page)) {
 			unlisted = append(unlisted, page+" | "+condition)
 		}

@@ -13,7 +13,7 @@ import (
 // TestEachShownOutputIsChecked looks for the tests that compare the manual with what the commands print.
 func TestEachShownOutputIsChecked(t *testing.T) {
 	t.Parallel()
-	call := regexp.MustCompile(`(?:manual\.Find\([\w.]+, |\bshows[( ])"?([\w-]+\.md)"?,? "([^"]+)"`)
+	call := regexp.MustCompile(`(?:manual\.Find\([\w.]+, |\bshows[( ])"?([\w/-]+\.md)"?,? "([^"]+)"`)
 	scripts, err := fs.Glob(os.DirFS(root), "packaging/orchestration/*.py")
 	if err != nil {
 		t.Fatal(err)

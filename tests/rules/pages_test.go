@@ -54,13 +54,13 @@ func TestGoCodeIsQuoted(t *testing.T) {
 			examples += unindent(read(t, s.name))
 		}
 	}
-	excerpts := blocks(read(t, "docs/library.md"), "go")
+	excerpts := blocks(read(t, "docs/guide/library.md"), "go")
 	if len(excerpts) == 0 {
-		t.Error("docs/library.md has no Go code")
+		t.Error("docs/guide/library.md has no Go code")
 	}
 	for _, excerpt := range excerpts {
 		if !strings.Contains(examples, unindent(excerpt)) {
-			t.Errorf("docs/library.md has Go code that is not in its examples:\n%s", excerpt)
+			t.Errorf("docs/guide/library.md has Go code that is not in its examples:\n%s", excerpt)
 		}
 	}
 }
@@ -78,13 +78,13 @@ func TestReadmeHasAWholeProgram(t *testing.T) {
 // pages lists the pages of the manual.
 func pages(t *testing.T) []string {
 	t.Helper()
-	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
+	found, err := filepath.Glob(filepath.Join(root, "docs", "*", "*.md"))
 	if err != nil || len(found) < 5 {
 		t.Fatalf("there are %d pages in docs (%v)", len(found), err)
 	}
-	names := []string{"README.md", "CHANGELOG.md", "internal/zeo/readahead/README.md"}
+	names := []string{"README.md", "docs/README.md", "CHANGELOG.md", "internal/zeo/readahead/README.md"}
 	for _, path := range found {
-		names = append(names, "docs/"+filepath.Base(path))
+		names = append(names, "docs/"+filepath.Base(filepath.Dir(path))+"/"+filepath.Base(path))
 	}
 	return names
 }
@@ -158,7 +158,7 @@ func TestConfigurationsOfThePages(t *testing.T) {
 // TestKeysOfThePages checks that the reference names every server, storage and cluster key that has an effect.
 func TestKeysOfThePages(t *testing.T) {
 	t.Parallel()
-	reference := read(t, "docs/configuration.md")
+	reference := read(t, "docs/reference/configuration.md")
 	key := regexp.MustCompile(`\b(\w+)\((?:s, )?"([a-z][a-z0-9-]+)"`)
 	readers := []string{"boolean", "bytes", "duration", "integer", "key", "optionalDirPath", "path", "read", "storagePath", "text"}
 	n := 0
@@ -168,7 +168,7 @@ func TestKeysOfThePages(t *testing.T) {
 				continue
 			}
 			if n++; !regexp.MustCompile("`" + m[2] + "[` ]").MatchString(reference) {
-				t.Errorf("docs/configuration.md does not name the key %s", m[2])
+				t.Errorf("docs/reference/configuration.md does not name the key %s", m[2])
 			}
 		}
 	}

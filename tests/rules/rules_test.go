@@ -159,10 +159,10 @@ func TestImports(t *testing.T) {
 	}
 }
 
-// TestEachPackageHasItsPlaceInTheMap keeps internal grouped, and docs/internals.md complete.
+// TestEachPackageHasItsPlaceInTheMap keeps internal grouped, and docs/develop/internals.md complete.
 func TestEachPackageHasItsPlaceInTheMap(t *testing.T) {
 	t.Parallel()
-	page := read(t, "docs/internals.md")
+	page := read(t, "docs/develop/internals.md")
 	for _, p := range packages(t) {
 		parts := strings.Split(p.name, "/")
 		folder := parts[0]
@@ -174,7 +174,7 @@ func TestEachPackageHasItsPlaceInTheMap(t *testing.T) {
 			folder += "/" + parts[1]
 		}
 		if folder != "" && !strings.Contains(page, "\n| `"+folder+"` |") {
-			t.Errorf("docs/internals.md has no line for %s", folder)
+			t.Errorf("docs/develop/internals.md has no line for %s", folder)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-// Package systemtests follows docs/production.md on Debian in a virtual machine, with the real package,
+// Package systemtests follows docs/setups/plone-catalog.md on Debian in a virtual machine, with the real package,
 // systemd, NFS and msmtp. The machine is a single server. Package interop covers the page's cluster and Plone.
 // A second scenario has a backend and its blobs on NFS.
 //

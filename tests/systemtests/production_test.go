@@ -56,35 +56,35 @@ func TestProductionSetupSurvivesOutagesAndReboots(t *testing.T) {
 }
 
 func (g *guest) installPackage() {
-	g.follow(manual.Find(g.t, "production.md", "addgroup --system"))
-	g.run("cp /fixture/*.deb . && echo y | " + manual.Find(g.t, "production.md", "apt install").Text)
+	g.follow(manual.Find(g.t, "guide/backup.md", "addgroup --system"))
+	g.run("cp /fixture/*.deb . && echo y | " + manual.Find(g.t, "setups/plone-catalog.md", "apt install").Text)
 	g.run("! systemctl is-active zeoraid")
 }
 
 func (g *guest) mountShare() {
 	t := g.t
-	g.run("echo >>/etc/fstab " + quote(manual.Find(t, "production.md", "10.0.0.5:/srv/backup").Text))
-	g.write("/etc/systemd/system/srv-backup.mount.d/retry.conf", manual.Find(t, "production.md", "[Unit]").Text)
-	if out := g.run(manual.Find(t, "production.md", "findmnt").Text); !strings.Contains(out, "10.0.0.5:/srv/backup") {
+	g.run("echo >>/etc/fstab " + quote(manual.Find(t, "guide/backup.md", "10.0.0.5:/srv/backup").Text))
+	g.write("/etc/systemd/system/mnt-backup.mount.d/retry.conf", manual.Find(t, "guide/backup.md", "[Unit]").Text)
+	if out := g.run(manual.Find(t, "guide/backup.md", "findmnt").Text); !strings.Contains(out, "10.0.0.5:/srv/backup") {
 		t.Fatalf("the share is not mounted:\n%s", out)
 	}
 }
 
 func (s *site) createArchives() {
 	t := s.t
-	s.run(onFiles(manual.Find(t, "production.md", "install -d -o 850").Text))
-	s.run(onFiles("echo >>/etc/exports " + quote(manual.Find(t, "production.md", "(rw,sync)").Text) + " && exportfs -ra"))
+	s.run(onFiles(manual.Find(t, "guide/backup.md", "install -d -o 850").Text))
+	s.run(onFiles("echo >>/etc/exports " + quote(manual.Find(t, "guide/backup.md", "(rw,sync)").Text) + " && exportfs -ra"))
 	s.mountShare()
-	s.follow(manual.Find(t, "production.md", "zeoraid backup init"))
+	s.follow(manual.Find(t, "setups/plone-catalog.md", "zeoraid backup init"))
 	s.key = s.run("cat backup.key")
 }
 
 func (s *site) setUpAlerts() {
 	t := s.t
 	withoutTLS := strings.NewReplacer("tls on", "tls off", "auth on", "auth plain") // msmtpd has none
-	s.write("/etc/msmtprc", withoutTLS.Replace(manual.Find(t, "production.md", "account default").Text))
-	s.write("/etc/systemd/system/zeoraid.service.d/mail.conf", manual.Find(t, "production.md", "[Service]").Text)
-	if out := s.run(manual.Find(t, "production.md", "ZEORAID_TEXT=test").Text); out != "" {
+	s.write("/etc/msmtprc", withoutTLS.Replace(manual.Find(t, "guide/monitoring.md", "account default").Text))
+	s.write("/etc/systemd/system/zeoraid.service.d/mail.conf", manual.Find(t, "guide/monitoring.md", "[Service]").Text)
+	if out := s.run(manual.Find(t, "guide/monitoring.md", "ZEORAID_TEXT=test").Text); out != "" {
 		t.Errorf("the test mail prints %q", out)
 	}
 	s.awaitMail("test", "on one")
@@ -106,11 +106,11 @@ func singleServer(config string) string {
 
 func (s *site) startServer() {
 	t := s.t
-	s.follow(manual.Find(t, "production.md", "zeoraid init"))
-	s.write("zeoraid.conf", singleServer(manual.Find(t, "production.md", "<cluster>").Text))
-	s.follow(manual.Find(t, "production.md", "zeoraid check"))
+	s.follow(manual.Find(t, "setups/plone-catalog.md", "zeoraid init"))
+	s.write("zeoraid.conf", singleServer(manual.Find(t, "setups/plone-catalog.md", "<cluster>").Text))
+	s.follow(manual.Find(t, "setups/plone-catalog.md", "zeoraid check"))
 	s.write("/etc/systemd/system/zeoraid.service.d/test.conf", testSettings)
-	s.run(manual.Find(t, "production.md", "systemctl enable").Text)
+	s.run(manual.Find(t, "setups/plone-catalog.md", "systemctl enable").Text)
 	s.await("zeoraid status")
 }
 
@@ -146,7 +146,7 @@ func (g *guest) checkDocuments(documents []Document) {
 func (s *site) checkBackups() {
 	s.commit("first", 1000)
 	s.await(s.archived())
-	status := manual.Find(s.t, "production.md", "zeoraid backup status")
+	status := manual.Find(s.t, "setups/plone-catalog.md", "zeoraid backup status")
 	s.await("zeoraid backup status | grep -cE '(consistent point|verified restore) +[0-9]' | grep -x 4")
 	s.follow(status)
 }
@@ -173,14 +173,14 @@ func (s *site) bootBeforeFileServer() {
 	s.boot(nfsDown)
 	s.run(promptly + "sh -c 'until systemctl is-active zeoraid; do sleep 2; done'")
 	s.run(s.archived()) // by the final upload, because the share has been down since
-	s.await("systemctl is-active srv-backup.mount | grep -x activating")
+	s.await("systemctl is-active mnt-backup.mount | grep -x activating")
 	s.run(promptly + "systemctl restart zeoraid")
 	s.commit("without a file server", 1000)
 	s.awaitMail("warning main", "backup")
 
 	// The file server refuses many mounts before it exports the directory.
 	s.run(onFiles("exportfs -ua") + " && " + resumeNFS)
-	s.run("for attempt in $(seq 12); do ! ls /srv/backup/main || exit; done")
+	s.run("for attempt in $(seq 12); do ! ls /mnt/backup/main || exit; done")
 	s.run(onFiles("exportfs -ra"))
 	s.await(s.archived())
 }
@@ -233,13 +233,13 @@ func (s *site) rehearseRestore() {
 	g.installPackage()
 	g.mountShare()
 	g.write("backup.key", s.key)
-	probe := manual.Find(t, "production.md", "touch /srv/backup/probe")
+	probe := manual.Find(t, "guide/backup.md", "touch /mnt/backup/probe")
 	probe.Check(g.run("! " + probe.Text))
 
-	g.write("rehearsal.conf", manual.Find(t, "production.md", "<filestorage copy>").Text)
-	g.follow(manual.Find(t, "production.md", "Restore both databases > install -d"))
-	g.follow(manual.Find(t, "production.md", "rehearsal.conf -yes"))
-	serve := manual.Find(t, "production.md", "zeoraid serve")
+	g.write("rehearsal.conf", manual.Find(t, "guide/backup.md", "<filestorage copy>").Text)
+	g.follow(manual.Find(t, "guide/backup.md", "Restore the databases > install -d"))
+	g.follow(manual.Find(t, "guide/backup.md", "rehearsal.conf -yes"))
+	serve := manual.Find(t, "guide/backup.md", "zeoraid serve")
 	g.run("(" + serve.Text + ") >served 2>&1 &")
 	serve.Check(g.await("cat served && grep -q 'ready: ' served"))
 	g.checkDocuments(s.documents)

@@ -1,5 +1,5 @@
 // Package olddata finds the files beside a database that can still hold data which it has lost to a pack,
-// a restore or a repair. docs/files.md lists all such places for operators.
+// a restore or a repair. docs/reference/files.md lists all such places for operators.
 //
 // A directory's size includes hard links to live blobs, so deleting it can free less. A backend that is closed or
 // hangs is reported with its last list.

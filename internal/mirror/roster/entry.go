@@ -67,7 +67,7 @@ type Log struct {
 }
 
 // Provenance records where the data of a backend came from, and whether that was checked. It is forgotten when the
-// backend gets another storage. "Doubts about a backend's data" in docs/internals.md lists what sets and clears each field.
+// backend gets another storage. "Doubts about a backend's data" in docs/develop/internals.md lists what sets and clears each field.
 type Provenance struct {
 	// MayHaveOldBlobs means that the mirror's files were replaced, as by a restore, and that the blobs of this backend could
 	// not be compared with the new ones. It serves with a warning, and is the last choice as a source of a resync (rule S16).

@@ -1,6 +1,7 @@
 package sumkeeper
 
-// Coverage describes the sums of one backend. "Doubts about a backend's data" in docs/internals.md lists what sets and clears its flags.
+// Coverage describes the sums of one backend. "Doubts about a backend's data" in docs/develop/internals.md
+// lists what sets and clears its flags.
 type Coverage struct {
 	Bytes, Covered int64 // of the log
 	// UncomparedImport means that another program or an earlier version has written some of the data, and that neither a verification

@@ -30,8 +30,8 @@ type Step struct {
 	silent  bool // see WithoutOutput
 }
 
-// Find returns the only block of a page in docs that contains words. The words "HEADING > WORDS" limit the
-// search to the text between that heading and the next. If the page shows the block's output, the test
+// Find returns the only block that contains words on a page such as "guide/backup.md". The words "HEADING > WORDS"
+// limit the search to the text between that heading and the next. If the page shows the block's output, the test
 // fails unless it calls [Step.Check].
 func Find(t testing.TB, page, words string) *Step {
 	t.Helper()

@@ -3,7 +3,7 @@
 // A [Gateway] owns the listeners and one ZEO server, which outlive changes of the leader. While its
 // host leads, the server uses the leader's storages directly. Otherwise each storage follows the
 // leader over a link: commits are forwarded, invalidations are relayed in order, and loads come from
-// a local backend whenever that provably holds the snapshot. Rules W1 to W20 in docs/rules.md
+// a local backend whenever that provably holds the snapshot. Rules W1 to W20 in docs/develop/rules.md
 // describe what keeps this safe; tests/models/gatewaymodel is their model.
 //
 //	gateway.go   changes of role

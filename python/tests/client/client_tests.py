@@ -51,7 +51,7 @@ from ZODB.Connection import TransactionMetaData
 from ZODB.POSException import ConflictError, POSKeyError
 from ZODB.utils import p64, z64
 
-MANUAL = os.path.abspath(os.path.join(os.path.dirname(__file__), "../../../docs/client.md"))
+MANUAL = os.path.abspath(os.path.join(os.path.dirname(__file__), "../../../docs"))
 # Tests of what must not happen wait for SILENCE, in which a timeout would have expired twice.
 TIMEOUT = 1.5
 SILENCE = 2.5 * TIMEOUT
@@ -1020,11 +1020,12 @@ class Integration(Case):
             self.assertRaisesRegex(ValueError, "zeoraid:// URI", resolve, f"zeoraid://{hosts}{slip}")
 
     def test_manual(self):
-        """Runs each example of docs/client.md in its own process."""
+        """Runs each example of the Python client in the manual in its own process."""
         server = self.serve()
         self.fill(server.address)
-        with open(MANUAL) as page:
-            text = page.read().replace("8100", str(server.address[1])).replace("/var/lib/app", os.getcwd())
+        with open(f"{MANUAL}/guide/client.md") as guide, open(f"{MANUAL}/setups/clients.md") as others:
+            text = guide.read() + others.read()
+        text = text.replace("8100", str(server.address[1])).replace("/var/lib/app", os.getcwd())
         text = text.partition("\n## Run the failover proxy\n")[0]  # the proxy is for ZEO's own client
         examples = dict(block.split("\n", 1) for block in text.split("```")[1::2])
         self.assertEqual(sorted(examples), ["ini", "output", "python", "sh", "text", "xml"])

@@ -1,6 +1,6 @@
 """A memory tier in front of ZEO's cache file.
 
-The tier prevents stale reads by being part of ZEO's cache (rules Y1 to Y3 in docs/rules.md).
+The tier prevents stale reads by being part of ZEO's cache (rules Y1 to Y3 in docs/develop/rules.md).
 ZEO's I/O thread reports every change through this object: invalidations, the client's own
 commits and undos, and the verification after a reconnect. Each call changes both tiers under the
 lock of ZEO's cache, so a revision may move from memory to the file at any time.

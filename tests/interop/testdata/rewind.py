@@ -1,4 +1,4 @@
-"""Reads the past and rewinds a database, with the examples of docs/restore.md.
+"""Reads the past and rewinds a database, with the examples of docs/guide/restore.md.
 
 Arguments: the ZEO address, the Python example, the configuration example, and the two commands.
 """

@@ -1,5 +1,5 @@
 // Package commitmodel is an explicit-state model of a mirror's pipelined commits (rules C, L and A
-// in docs/rules.md). It visits every state that a few transactions, backends, crashes and lost
+// in docs/develop/rules.md). It visits every state that a few transactions, backends, crashes and lost
 // replies can lead to, and checks the guarantees in each. Only its tests use it. With any one rule
 // left out, it must find a history that violates a guarantee.
 //

@@ -1,4 +1,4 @@
-// Package gatewaymodel checks the rules of a gateway (W1 to W9 and W12 to W16 in docs/rules.md) by
+// Package gatewaymodel checks the rules of a gateway (W1 to W9 and W12 to W16 in docs/develop/rules.md) by
 // exploring every state of three small models: of its reads and invalidations, of a forwarded commit,
 // and of votes in two mirrors. All assume what tests/models/leadmodel shows: a new leader has fenced its
 // predecessor, and has every acknowledged transaction unless it was forced.

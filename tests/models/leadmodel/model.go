@@ -1,5 +1,5 @@
 // Package leadmodel is an explicit-state model of a cluster: several hosts, one of which leads,
-// with the same backends (rules H in docs/rules.md). It visits every state that a few transactions,
+// with the same backends (rules H in docs/develop/rules.md). It visits every state that a few transactions,
 // restarts, broken connections, expired leases and lost replies can lead to, and checks the
 // guarantees in each. Only its tests use it. With one of [Rules] left out, it must find a history
 // that violates a guarantee.

@@ -8,7 +8,7 @@
 //
 // A store is one etcd cluster, identified by a random id. From the answers to its probes, a process
 // decides whether to start the member that it has, to join a store, to found one, or to wait
-// (decide.go). The rules are J1 to J12 in docs/rules.md.
+// (decide.go). The rules are J1 to J12 in docs/develop/rules.md.
 //
 // Hosts of different versions exchange the types in protocol.go, so those may only gain fields.
 package member

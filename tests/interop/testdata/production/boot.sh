@@ -1,5 +1,5 @@
 #!/bin/sh
-# Turns new mount, network, UTS and PID namespaces into a machine of docs/production.md, which
+# Turns new mount, network, UTS and PID namespaces into a machine of docs/setups/plone-catalog.md, which
 # lasts until standard input ends. Whatever the machine writes stays in memory.
 #
 #   boot.sh NAME DISK SOURCE ZEORAID SHARED MODE
@@ -13,13 +13,14 @@ hostname "$name"
 ip link set lo up
 mount -t tmpfs tmpfs "$disk"
 mkdir -m 700 "$disk/home" # stands for /root, which may hold the interpreter
-for top in etc usr var srv; do
+for top in etc usr var srv mnt; do
 	mkdir "$disk/$top" "$disk/$top.work"
 	mount -t overlay overlay -o "lowerdir=/$top,upperdir=$disk/$top,workdir=$disk/$top.work" "/$top"
 done
 mount -t tmpfs -o mode=755 tmpfs /run
-mkdir -p /srv/backup /run/mail
-mount --bind -o "$mode" "$shared/backup" /srv/backup
+mkdir -p /srv/backup /mnt/backup /run/mail
+mount --bind -o "$mode" "$shared/backup" /srv/backup # as the file server sees it
+mount --bind -o "$mode" "$shared/backup" /mnt/backup
 mount --bind "$shared/mail" /run/mail
 
 # The files of the Debian package, and the alert script. The test runs the package's postinst.
