@@ -4,6 +4,7 @@ package librarytests
 
 import (
 	"context"
+	"crypto/sha256"
 	"io"
 	"os"
 	"path/filepath"
@@ -31,8 +32,8 @@ func manyWith(data string) objects {
 }
 
 // localMirror returns a mirror of the files "one" and "two" in dir. codec may be nil.
-func localMirror(t *testing.T, dir string, codec raidstorage.Codec) (*raidstorage.Mirror, env) {
-	cfg := raidstorage.Config{StateDir: t.TempDir()}
+func localMirror(t *testing.T, dir string, codec raidstorage.Codec, backups ...raidstorage.Archive) (*raidstorage.Mirror, env) {
+	cfg := raidstorage.Config{StateDir: t.TempDir(), Archives: func() []raidstorage.Archive { return backups }}
 	for _, name := range []string{"one", "two"} {
 		path := filepath.Join(dir, name)
 		b := filestorage.Backend(name, path, fileOptions(path))
@@ -122,6 +123,56 @@ func TestLargeRewindReportsAZODBBlobWithoutADirectory(t *testing.T) {
 	}
 	if report, err := past.MirrorOf(m).Rewind(e.ctx, past.RewindOptions{To: to, DryRun: true}); report.MissingBlobs != 1 {
 		t.Errorf("got %+v, %v", report, err)
+	}
+}
+
+// oneBlob is a backup with the blob "archived", for the revision of oid that tid holds.
+type oneBlob struct {
+	oid storage.OID
+	tid atomic.Uint64
+}
+
+func (b *oneBlob) list(context.Context) (raidstorage.ArchivedBlobs, error) { return b, nil }
+
+func (b *oneBlob) Confirmed(oid storage.OID, tid storage.TID) bool {
+	return oid == b.oid && uint64(tid) == b.tid.Load()
+}
+
+func (b *oneBlob) Compare(oid storage.OID, tid storage.TID, sum [sha256.Size]byte) (archived, equal bool) {
+	return b.Confirmed(oid, tid), sum == sha256.Sum256([]byte("archived"))
+}
+
+func (b *oneBlob) OpenBlob(_ context.Context, oid storage.OID, tid storage.TID) (io.ReadCloser, error) {
+	if !b.Confirmed(oid, tid) {
+		return nil, &storage.NotFoundError{OID: oid, Serial: tid}
+	}
+	return io.NopCloser(strings.NewReader("archived")), nil
+}
+
+func TestLargeChangesKeepABlobThatOnlyABackupHas(t *testing.T) {
+	t.Parallel()
+	const encrypted = ".e hides the class"
+	for _, isRewind := range []bool{false, true} {
+		dir, backup := t.TempDir(), &oneBlob{oid: 700}
+		m, e := localMirror(t, dir, nil, raidstorage.Archive{Name: "backup", Blobs: backup.list})
+		e.commit(manyWith("old"))
+		tid := e.putBlob(backup.oid, encrypted, "archived")
+		backup.tid.Store(uint64(tid))
+		if isRewind {
+			e.commit(objects{backup.oid: ""}) // no later revision has a blob
+			e.commit(manyWith("new"))
+		}
+		for _, name := range []string{"one", "two"} {
+			check(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
+		}
+		if isRewind {
+			tid = e.rewind(tid).TID
+		} else {
+			tid = e.commit(manyWith("new"))
+		}
+		if blob, err := e.blobAt(m, backup.oid, tid); blob != "archived" {
+			t.Errorf("rewind: %v; the blob is %q, %v", isRewind, blob, err)
+		}
 	}
 }
 
