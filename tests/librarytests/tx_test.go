@@ -266,6 +266,28 @@ func TestRangeContinuesOnAnotherBackendWithoutReadingItsBeginning(t *testing.T) 
 	})
 }
 
+func TestReadFromTheStartContinuesWithoutSeeking(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		breaking := func(blob io.ReadSeekCloser) io.ReadCloser {
+			start := io.MultiReader(io.LimitReader(blob, 1000), iotest.ErrReader(errors.New("bad sector")))
+			return hookedBlob{ReadSeekCloser: blob, read: start.Read}
+		}
+		afterHeader := func(blob io.ReadSeekCloser) io.ReadCloser {
+			const header = "header"
+			file := bytes.NewReader(append([]byte(header), must(io.ReadAll(blob))(t)...))
+			must(file.Seek(int64(len(header)), io.SeekStart))(t)
+			return struct {
+				io.ReadSeeker
+				io.Closer
+			}{file, blob}
+		}
+		m := mirrorOf(t, wrappedBackend("a", breaking), wrappedBackend("b", afterHeader))
+		content := storeRandomBlob(t, m, 50000)
+		viewBlob(t, m, func(blob storage.BlobReader) { wantRange(t, blob, content, 0, len(content)) })
+	})
+}
+
 func TestRangeDoesNotEndEarlyOnAShorterCopy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -169,6 +169,7 @@ func Resuming(first io.ReadCloser, next func(failure error) io.ReadCloser) io.Re
 type resuming struct {
 	next   func(error) io.ReadCloser
 	offset int64 // of the next byte
+	seeks  bool  // TrySeek has been called
 
 	mu     sync.Mutex // guards the fields below, because Close may race with Read
 	blob   io.ReadCloser
@@ -198,6 +199,7 @@ func (b *resuming) Read(p []byte) (int, error) {
 
 // TrySeek serves [readers.Seek].
 func (b *resuming) TrySeek(offset int64, whence int) (int64, error) {
+	b.seeks = true
 	blob, _ := b.current()
 	pos, err := readers.Seek(blob, offset, whence)
 	if err == nil {
@@ -222,11 +224,21 @@ func (b *resuming) resume(failure error) bool {
 		if blob == nil {
 			return false
 		}
-		if failure = readers.Skip(blob, b.offset); failure == nil {
+		if failure = b.skip(blob); failure == nil {
 			return b.switchTo(blob)
 		}
 		_ = blob.Close() // it was only read
 	}
+}
+
+// skip moves another copy to the current offset. Only a caller that seeks relies on the Seek of a backend's reader, which
+// may be that of a file with a header.
+func (b *resuming) skip(blob io.Reader) error {
+	if b.seeks {
+		return readers.Skip(blob, b.offset)
+	}
+	_, err := io.CopyN(io.Discard, blob, b.offset)
+	return err
 }
 
 // switchTo continues with blob. It returns false if b has been closed.
