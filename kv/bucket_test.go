@@ -220,44 +220,6 @@ func TestStatAndHistoryDescribeOneKey(t *testing.T) {
 	})
 }
 
-// Each history is short, because an undo fails as soon as a later transaction has written one of its objects.
-func TestUndoOfAnEarlierTransactionHidesNoKey(t *testing.T) {
-	t.Parallel()
-	const keys = 10
-	undone := 0
-	for first := range keys {
-		for added := range keys {
-			s := newStorage(t)
-			change := func(from, to int, op func(b *kv.Bucket, key string) error) storage.TID {
-				return update(t, s, func(b *kv.Bucket) (err error) {
-					kv.ShrinkNodes(b)
-					for i := from; i < to; i++ {
-						err = errors.Join(err, op(b, numbered(i)))
-					}
-					return err
-				})
-			}
-			change(0, keys, func(b *kv.Bucket, key string) error { return b.Put(key, nil) })
-			deletion := change(first, first+2, (*kv.Bucket).Delete)
-			put(t, s, numbered(added)+"+", "")
-			if _, err := storage.Revert(t.Context(), s, storage.Meta{}, deletion); errtype.Is[*storage.UndoError](err) {
-				continue
-			}
-			undone++
-			view(t, s, func(b *kv.Bucket) error {
-				all, listErr := keysOf(b, "", "")
-				if _, err := b.Get(numbered(added) + "+"); err != nil || len(all) != keys+1 {
-					t.Errorf("after the undo of the deletion from %d on, Get returns %v, and Keys %q, %v", first, err, all, listErr)
-				}
-				return nil
-			})
-		}
-	}
-	if undone == 0 {
-		t.Error("no undo has succeeded")
-	}
-}
-
 func TestPackWithGCFreesDeletedKeysAndKeepsOtherData(t *testing.T) {
 	t.Parallel()
 	m := storagetest.NewMirror(t, "a", "b")

@@ -29,7 +29,8 @@
 // A new value for an existing key affects only the writers that use that key.
 //
 // [storage.Revert] takes back a new value until the key changes again, and an addition or deletion until its leaf does.
-// To restore a key at any time, read it in an earlier view, and put it again.
+// To restore a key at any time, read it in an earlier view, and put it again. Do that also for a key that Python has
+// deleted: as in any OOBTree, the undo of such a deletion can hide keys that were added nearby since.
 //
 // # Free space
 //

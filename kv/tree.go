@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
@@ -184,8 +183,10 @@ func (s *session) splitRoot(root *btrees.Node) error {
 // remove deletes the entry at the end of path, and the nodes that become empty. Those are still written, so that
 // a server refuses to merge a concurrent insertion by Python into them.
 func (s *session) remove(path []step) error {
-	if leaf := path[len(path)-1]; len(leaf.node.Entries) == 1 {
-		if err := cmp.Or(s.unlink(path), s.touch(leaf.node.Link)); err != nil {
+	leaf := path[len(path)-1]
+	key, next, emptied := leaf.entry().Key, leaf.node.Link, len(leaf.node.Entries) == 1
+	if emptied {
+		if err := s.relink(path, next); err != nil {
 			return err
 		}
 	}
@@ -199,28 +200,36 @@ func (s *session) remove(path []step) error {
 			*n = btrees.Node{Tree: true}
 		}
 	}
-	return nil
-}
-
-// touch writes the leaf after a removed one, unless that is 0, although it does not change. It may inherit the range of
-// the removed leaf. An undo takes that range back, and must fail once the leaf has further keys, which it would hide.
-func (s *session) touch(next storage.OID) error {
-	if next == 0 {
+	if !emptied {
 		return nil
 	}
-	n, err := s.load(next, 1, nil)
-	if err == nil {
-		s.edit(next, n)
+	path, _, err := s.descend(path[0].oid, key) // to the leaf that inherits the range
+	if err != nil || len(path) == 1 || path[len(path)-1].oid != next {
+		return err
 	}
-	return err
+	return s.replaceLeaf(path)
 }
 
-// unlink makes all links to the leaf at the end of path skip it.
-func (s *session) unlink(path []step) error {
+// replaceLeaf moves the entries of the leaf at the end of path to a new object. A leaf must change its oid or its link
+// whenever its range changes. Otherwise an undo could take a range back from a leaf that has keys in it, and hide them.
+// To write the leaf is not enough, because a server merges an undo with later changes.
+func (s *session) replaceLeaf(path []step) error {
+	parent, leaf := path[len(path)-2], path[len(path)-1]
+	e, err := s.createNode(leaf.node)
+	if err != nil {
+		return err
+	}
+	s.edit(leaf.oid, leaf.node).Entries = nil
+	s.edit(parent.oid, parent.node).Entries[parent.index].OID = e.OID
+	return s.relink(path, e.OID)
+}
+
+// relink makes all links to the leaf at the end of path lead to target.
+func (s *session) relink(path []step, target storage.OID) error {
 	leaf := path[len(path)-1]
 	for depth, p := range slices.Backward(path[:len(path)-1]) {
 		if p.index == 0 {
-			s.edit(p.oid, p.node).Link = leaf.node.Link
+			s.edit(p.oid, p.node).Link = target
 			continue
 		}
 		for oid := p.node.Entries[p.index-1].OID; ; { // the previous leaf is the last one below the previous child
@@ -234,7 +243,7 @@ func (s *session) unlink(path []step) error {
 			case n.Link != leaf.oid:
 				return brokenChain(oid)
 			default:
-				s.edit(oid, n).Link = leaf.node.Link
+				s.edit(oid, n).Link = target
 				return nil
 			}
 		}
