@@ -207,6 +207,11 @@ func (a *Archive) Encrypted() bool { return a.keys != nil }
 // Either way, the archive accepts only the database that it holds. Adopt also ends a report of clones,
 // and accepts the loss of each [Timeline.Undecided]. Nothing is deleted, but those and the previous owner's
 // timelines expire like any others.
+//
+// With an empty id, the next source archives nothing until 30 seconds after its first start, so that the present
+// owner can object. Until then, its packs and its final upload fail; a later start uploads the commits. To wait
+// beforehand, call [Archive.AskOwner], and then Adopt with the new mirror's Status().Membership.Mirror.
+// Never adopt for a rehearsal: a mirror that has been replaced refuses commits.
 func (a *Archive) Adopt(ctx context.Context, id string) error {
 	adoption := &run{Adopt: true, Source: id}
 	runs, err := a.loadRuns(ctx)

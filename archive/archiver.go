@@ -297,6 +297,9 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 		s, err = ar.connect(work, source)
 		ar.answered()
 		endPrecheck()
+		if errors.Is(err, errAwaitsOwner) { // work has ended, so a final upload would only hide the reason
+			return err
+		}
 		if s == nil && err == nil {
 			ar.state.empty()
 			_ = backoff.Sleep(stop, ar.pollInterval())

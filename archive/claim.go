@@ -2,7 +2,7 @@ package archive
 
 // A server that has lost all its state cannot know whether it replaces the archive's owner or is a
 // copy of it. An idle owner writes nothing, so the server asks: it stores a claim, and the owner
-// stores an objection next to it. No clocks are compared, and nothing has to be deleted (rule B14).
+// stores an objection next to it. No two clocks are compared, and nothing has to be deleted (rule B14).
 
 import (
 	"cmp"

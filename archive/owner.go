@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,6 +24,8 @@ const (
 	// claimedFor is how long an adoption that a [Claim] has made needs no further question.
 	claimedFor = time.Minute
 )
+
+var errAwaitsOwner = errors.New("the archiver is waiting for the previous owner to object to the adoption")
 
 // Ownership describes the mirrors that have written to an archive. Its strings are text from the archive.
 type Ownership struct {
@@ -216,9 +219,43 @@ func (s *session) askOwner(ctx context.Context, sv *survey, o ownership, current
 	c := s.a.newClaim(sv, o.owner)
 	c.scope = claimPrefix + o.adoption.id
 	c.key, c.poll, c.wait = c.scope+claimant(s.source.ID), poll, adoptionWait(poll)
+	waiting := fmt.Errorf("%w; archiving begins %v after the first attempt, even across restarts", errAwaitsOwner, c.wait)
+	if stored, ok := storedAt(o.claims, c.key); ok { // by an earlier start, which may never stay for the whole wait
+		c.wait -= min(s.a.since(ctx, stored), c.wait)
+	}
 	s.log.Info("backup asks whether the archive's previous owner still runs", "host", cmp.Or(o.owner.Host, "unknown"), "wait", c.wait)
-	s.state.update(func(st *state) { st.failures[taskLog] = nil })
-	return c.Ask(ctx)
+	s.state.update(func(st *state) { st.failures[taskLog], st.awaitsOwner = nil, waiting })
+	defer s.state.update(func(st *state) { st.awaitsOwner = nil })
+	err := c.Ask(ctx)
+	if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		return fmt.Errorf("%w: %w", waiting, err)
+	}
+	return err
+}
+
+// storedAt returns when the claim with the given key was stored, by the store's clock.
+func storedAt(claims []Object, key string) (time.Time, bool) {
+	i := slices.IndexFunc(claims, func(c Object) bool { return c.Key == key+claimSuffix })
+	if i < 0 {
+		return time.Time{}, false
+	}
+	return claims[i].Modified, true
+}
+
+// since returns how long ago the store's clock showed stored, or 0 if that is unknown. The local clock
+// may differ from the store's, so it reads the latter from a temporary claim.
+func (a *Archive) since(ctx context.Context, stored time.Time) time.Duration {
+	probe := &Claim{a: a, key: claimPrefix + randomName()}
+	defer probe.Withdraw(ctx)
+	if err := a.putBytes(ctx, probe.key+claimSuffix, []byte("\n")); err != nil {
+		return 0
+	}
+	claims, err := a.list(ctx, claimPrefix)
+	now, ok := storedAt(claims, probe.key)
+	if err != nil || !ok {
+		return 0
+	}
+	return max(0, now.Sub(stored))
 }
 
 func describeOwner(id, host string) string {

@@ -1,6 +1,7 @@
 package archive_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -105,6 +106,56 @@ func TestOwnerThatRestartsWhileItIsAskedKeepsItsArchive(t *testing.T) {
 		production, _ := s.run()
 		pass(time.Hour)
 		s.alerts(production)
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+// replacement stops the owner, adopts its archive, and returns a copy of the database that has a commit of its own.
+func (s *site) replacement() archive.Source {
+	s.commit(s.db, "page")
+	_, stop := s.run()
+	s.ok(stop())
+	s.adopt()
+	db := s.clone(storage.MaxTID)
+	s.commit(db, "order")
+	return archive.Source{Storage: db, ID: "replacement"}
+}
+
+func TestShortRunsAfterAnAdoptionShareOneWait(t *testing.T) {
+	for _, behind := range []time.Duration{0, time.Hour, -time.Hour} {
+		t.Run(fmt.Sprint("the store's clock is behind by ", behind), func(t *testing.T) {
+			withSite(t, func(s *site) {
+				s.store.behind = behind
+				source := s.replacement()
+				pass(day) // does not count: the owner may be about to return
+				for range 2 {
+					ar, stop := s.start(source)
+					_, err := ar.PackLimit()
+					for _, err := range []error{err, stop()} { // stop takes 10 seconds
+						if err == nil || !strings.Contains(err.Error(), "waiting for the previous owner") {
+							s.Fatalf("the error does not name the wait: %v", err)
+						}
+					}
+				}
+				pass(5 * time.Second)
+				_, stop := s.start(source)
+				s.ok(stop())
+				s.restores(archive.Target{}, source.Storage)
+			})
+		})
+	}
+}
+
+func TestOwnerThatAnswersBetweenShortRunsKeepsItsArchive(t *testing.T) {
+	withSite(t, func(s *site) {
+		source := s.replacement()
+		_, stop := s.start(source)
+		_ = stop()
+		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+		defer cancel()
+		s.archiver().WatchClaims(ctx, archive.Source{Storage: s.db, ID: "site"})
+		_, stop = s.start(source)
+		s.fails(stop(), archive.ErrForeign, "has another owner")
 		s.restores(archive.Target{}, s.db)
 	})
 }

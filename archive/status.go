@@ -83,6 +83,7 @@ type state struct {
 	failingSince time.Time   // of taskUpkeep
 	failures     [2]error    // by task
 	marked       storage.TID // the last transaction that a restore yields with the damage mark, or 0
+	awaitsOwner  error       // describes the wait after an adoption while it lasts
 	damage       error
 	clones       error
 	differing    error
@@ -213,6 +214,8 @@ func (st *state) packLimit() (storage.TID, error) {
 		return 0, nil
 	case st.failures[taskLog] != nil:
 		return 0, st.failures[taskLog]
+	case st.awaitsOwner != nil:
+		return 0, st.awaitsOwner
 	}
 	return 0, errors.New("the archiver has not read the archive yet")
 }
