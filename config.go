@@ -99,7 +99,7 @@ type Config struct {
 	// Restored declares that the backends may have been restored from the backup of a lost mirror. It
 	// applies only if there is no membership record. The mirror then skips the ids that its predecessor
 	// may have used, and commits the root object again, so that the predecessor's clients can connect.
-	// Force implies it.
+	// Its first tids can be ahead of the clock. Force implies it.
 	Restored bool
 
 	// Scrub configures background verification of the backends.

@@ -3,6 +3,16 @@
 //
 // Create each archive once, with [archive.Init]. Do not create it at every start: if its disk is not mounted,
 // that would begin an empty archive on the wrong disk. Package archive also restores and verifies archives.
+//
+// # Restore
+//
+//  1. Open a new file with filestorage.Open, with the path and the BlobDir of one backend. Fill it with
+//     [archive.Archive.Restore], and close it.
+//  2. Open the mirror with [raidstorage.Open], a new state directory and [raidstorage.Config.Restored]. It fills its
+//     other backends. A rehearsal or a copy ends here.
+//  3. To replace the old mirror, call [archive.Archive.AskOwner], which waits up to 30 seconds, and fails if that
+//     mirror still runs. Then call [archive.Archive.Adopt] with the new mirror's Status().Membership.Mirror.
+//  4. Close the mirror, and use [Open] from now on. The old mirror then refuses commits.
 package backup
 
 import (

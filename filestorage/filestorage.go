@@ -91,8 +91,8 @@ type Options struct {
 	// ReadOnly is set. If BlobDir is empty, the storage does not support blobs. Two storages must
 	// not share a blob directory. Blobs that a pack removes are kept in BlobDir.old.
 	BlobDir string
-	// PackDropOld makes [Storage.Pack] delete the pre-pack file. By default that file is kept as
-	// Data.fs.old, as in Python. In both cases, a pack deletes what the previous one has kept.
+	// PackDropOld makes [Storage.Pack] delete the pre-pack file and the removed blobs. By default they are kept as
+	// Data.fs.old and in BlobDir.old, as in Python. In both cases, a pack deletes what the previous one has kept.
 	PackDropOld bool
 	// References returns the oids that a record references, for garbage collection. By default, records
 	// are parsed as ZODB pickles. It receives a copy of the record, which raidstorage.WithCodec has already decoded.

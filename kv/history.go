@@ -40,8 +40,13 @@ func (b *Bucket) stat(key string) (storage.ObjectInfo, error) {
 // History returns the committed transactions that have written key, newest first, as far as packs have kept them.
 // Pass a TID to [storage.ViewAt] to read that revision. Size is always 0. An error ends the sequence.
 //
-// A history begins when its key is added, so that of a deleted key is found in a view from before the deletion. It
-// omits a transaction in which Python has only written into the key's existing Blob.
+// After a pack, ViewAt can refuse the oldest TID with a [*storage.ReadConflictError], although the revision is kept.
+// Read that revision at the next newer TID minus 1, or in [storage.View] if it is the only one.
+//
+// A history lists no deletions, and begins again when its key is added again. That of a deleted key is found in a view
+// from before the deletion, which [Changes] can find among the transactions of [storage.Storage.Iterate]. To keep one
+// history, put a value that marks the key as deleted instead. A history also omits a transaction in which Python has
+// only written into the key's existing Blob.
 func (b *Bucket) History(key string) iter.Seq2[storage.TxnInfo, error] {
 	return func(yield func(storage.TxnInfo, error) bool) {
 		m, err := b.mapping(key)

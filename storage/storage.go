@@ -188,10 +188,10 @@ const (
 
 // Meta is a transaction's metadata.
 type Meta struct {
-	TID         TID
+	TID         TID       // set in a transaction that is read; leave it 0 to commit, unless you copy a log
 	Status      TxnStatus // 0 means StatusNormal
-	User        []byte
-	Description []byte
+	User        []byte    // the author; at most [MaxMetaBytes]
+	Description []byte    // the reason for the change, with the same limit
 	// Extension is a pickled dictionary of additional metadata, or empty if there is none.
 	Extension []byte
 	// Deferred allows Finish on a [Flusher] to return before the transaction is durable.
