@@ -42,7 +42,9 @@ func readJSONPage(s *scriptedServer) jsonPage {
 		}
 		return words
 	}
-	for line := range strings.Lines(readText(s.t, "../../docs/reference/commands.md")) {
+	_, section, _ := strings.Cut(readText(s.t, "../../docs/reference/commands.md"), "\n### Results\n")
+	section, _, _ = strings.Cut(section, "\n#")
+	for line := range strings.Lines(section) {
 		if !strings.HasPrefix(line, "| `") {
 			continue
 		}
