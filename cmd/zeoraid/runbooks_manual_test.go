@@ -295,6 +295,10 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 	})
 	writeText(t, outdated.conf, readText(t, s.conf))
 	three.stop()
+	awaitCondition(t, "the leader to notice the stop", func() bool { // until then, the status is that of the previous process
+		_, out := e.terminal("zeoraid status")
+		return strings.Count(out, " is degraded") == len(runbookMirrors())
+	})
 	outdated.start("three", nil)
 	awaitHealthy()
 

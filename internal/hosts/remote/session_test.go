@@ -45,8 +45,8 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 		finishStarter
 		finishSender
 	}
-	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // not implemented by storages
-	others = append(others, "Preparer", "PrepareTxn")                                     // not used on backends
+	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob", "BlobReader"} // not implemented by storages
+	others = append(others, "Preparer", "PrepareTxn")                                                   // not used on backends
 	for _, name := range interfacesOf(t, "../../../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {
