@@ -104,6 +104,14 @@ func reads() []operation {
 			err = raidstorage.View(s.ctx, s.m, func(tx *storage.Tx) error { return readAll(tx, &text) })
 			return text, err
 		}},
+		{name: "Stat and History of a view", covers: "Tx.Stat", run: func(s *site) (text string, err error) {
+			err = raidstorage.View(s.ctx, s.m, func(tx *storage.Tx) error { return describeFile(tx, &text) })
+			return text, err
+		}},
+		{name: "range of a blob", run: func(s *site) (text string, err error) {
+			err = raidstorage.View(s.ctx, s.m, func(tx *storage.Tx) error { return readEnd(tx, &text) })
+			return text, err
+		}},
 		{name: "ViewAt", covers: "ViewAt", run: func(s *site) (text string, err error) {
 			err = raidstorage.ViewAt(s.ctx, s.m, s.tids[0], func(tx *storage.Tx) error { return readAll(tx, &text) })
 			return text, err
@@ -120,6 +128,34 @@ func readAll(tx *storage.Tx, text *string) error {
 	_, missing := tx.Get(absent)
 	blob, err := blobText(tx.OpenBlob(file))
 	*text = fmt.Sprint(record, missing, blob)
+	return err
+}
+
+func describeFile(tx *storage.Tx, text *string) error {
+	info, err := tx.Stat(file)
+	if err != nil {
+		return err
+	}
+	*text = fmt.Sprint(info)
+	for revision, err := range tx.History(file) {
+		if err != nil {
+			return err
+		}
+		*text += " " + revision.TID.String()
+	}
+	return nil
+}
+
+func readEnd(tx *storage.Tx, text *string) error {
+	blob, err := tx.OpenBlob(file)
+	if err != nil {
+		return err
+	}
+	_, err = blob.Seek(-4, io.SeekEnd)
+	if err != nil {
+		return errors.Join(err, blob.Close())
+	}
+	*text, err = blobText(blob, nil)
 	return err
 }
 
@@ -248,6 +284,18 @@ func commits() []operation {
 		}},
 		{name: "Transact with PutBlob", covers: "Tx.PutBlob", files: true, timeouts: 2, run: func(s *site) (string, error) {
 			return transact(s, func(tx *storage.Tx) error { return putBlob(tx, file, blobRecord, "the third contents") })
+		}},
+		{name: "Transact with an upload", covers: "Spool", files: true, timeouts: 2, run: func(s *site) (string, error) {
+			upload, err := raidstorage.Spool(s.ctx, s.m, strings.NewReader("the third contents"))
+			if err != nil {
+				return "", err
+			}
+			defer upload.Close()
+			return transact(s, func(tx *storage.Tx) error { return tx.PutBlob(file, []byte(blobRecord), upload, upload.Size()) })
+		}},
+		{name: "Revert", covers: "Revert", run: func(s *site) (string, error) {
+			_, err := raidstorage.Revert(s.ctx, s.m, storage.Meta{}, s.tids[1])
+			return done(err)
 		}},
 		{name: "Transact with Create and Delete", covers: "Tx.Create Tx.Delete Mirror.NewOIDs", run: func(s *site) (string, error) {
 			return transact(s, func(tx *storage.Tx) error {
