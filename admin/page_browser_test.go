@@ -283,7 +283,7 @@ func pageRepairsMirror(t *testing.T, b *browser) {
 	b.open(s.address)
 	s.work(300)
 	b.awaitText("h1", "Healthy")
-	b.await("document.querySelectorAll('.plot > svg').length === 5")
+	b.await("document.querySelectorAll('.plot > svg').length === 12") // with those of the percentiles
 	b.checkLayouts("well")
 
 	s.lose("disk2", "read /mnt/disk2/Data.fs: input/output error")

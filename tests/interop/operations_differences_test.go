@@ -56,7 +56,7 @@ func intendedDifferences() []intendedDifference {
 				`vote(store(PAGE, T3), extension={"x": "x" * 70000})`)},
 		{"An extension may contain dates, for which `runzeo` closes the connection.",
 			sameOutcome("[]", `vote(store(PAGE, T3), extension={"day": datetime.date(2020, 1, 1)})`)},
-		{"The server refuses a [pack time in the future](#pack-times).",
+		{"The server refuses a [pack time in the future](packs.md#pack-times).",
 			sameOutcome(refused, `s.pack(time.time() + 86400)`)},
 		// The table has no concurrent pack. The tests of package zeoserver cover this.
 		{"An iterator that a pack overtakes raises `Unsupported`, or continues with packed transactions. That of `runzeo` keeps reading the old file.", nil},
