@@ -153,6 +153,8 @@ func (b *browser) click(selector, text string) {
 	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.innerText.trim() === %q && e.checkVisibility() && !e.disabled)", selector, text))
 	var element map[string]string
 	b.run(&element, `return [...document.querySelectorAll(arguments[0])].find(e => e.innerText.trim() === arguments[1] && e.checkVisibility())`, selector, text)
+	// The driver can leave the element under the bar that stays at the top of the window.
+	b.run(nil, `arguments[0].scrollIntoView({block: 'center'})`, element)
 	for _, id := range element {
 		b.call("POST", "/element/"+id+"/click", struct{}{}, nil)
 	}

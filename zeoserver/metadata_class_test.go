@@ -37,6 +37,6 @@ func TestUnknownClassInMetadataFailsOnlyItsTransaction(t *testing.T) {
 	c.must("tpc_finish", number(7))
 	infos, err := db.History(t.Context(), 1, 1)
 	if err != nil || len(infos) != 1 || !strings.Contains(string(infos[0].Extension), "frozendict") {
-		t.Errorf("the stored metadata lacks the frozendict: %q, %v", infos, err)
+		t.Errorf("the stored metadata lacks the frozendict: %+v, %v", infos, err)
 	}
 }
