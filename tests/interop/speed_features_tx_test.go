@@ -19,7 +19,7 @@ func txFeatures() []feature {
 		{"`Tx.History`", onMirror(rangeOverHistory), file("history"), []sized{{manyRevisions, 20000}}},
 		{"`Revert`", onMirror(revertLast), file("undo"), []sized{{hugeChange, 50000}}},
 		{"100 ranges with `OpenBlob`", onMirror(readRanges), peer{}, []sized{{largeBlob, 200}}},
-		{"`Spool` and `PutBlob`", spoolAll, file("commit"), []sized{{largeBlob, 200}}},
+		{"`Spool` and `PutBlob`", spoolAll, peer{}, []sized{{largeBlob, 200}}},
 		{"`Transact` with a waiting feed", transactWithFeed, file("commit"), []sized{{tinyTransactions, 1000}}},
 	}
 }
