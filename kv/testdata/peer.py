@@ -41,7 +41,7 @@ def serve(request):
     for step in request["Steps"] or []:
         write(tree, step)
     names = {"datetime": datetime, "OOBTree": OOBTree, "PersistentMapping": PersistentMapping}
-    exec(request["Code"], {"db": db, "root": root, "tree": tree, "transaction": transaction, **names})
+    exec(request["Code"], {"db": db, "root": root, "tree": tree, "transaction": transaction, **names})  # noqa: S102
     transaction.commit()
     db.cacheMinimize()
     tree = root.get("photos", OOBTree())

@@ -37,7 +37,8 @@ def check_server_commands(site: Site, server: Container) -> None:
         f"export 127.0.0.1:8100 -oid {oid} -before {site.tid} -o /app/var/object.zexp", "demote copy", "promote copy", "disable copy", "recover -wait copy",
     ):
         zeoraid(line)
-    require("cannot edit" in zeoraid("add backend /app/var/third", 2), "add does not refuse the image's configuration")
+    refusal = zeoraid(f"add backend /app/var/third -config {CONFIG}", 2)
+    require("cannot edit" in refusal, f"add does not refuse the image's configuration: {refusal}")
     require("no client" in zeoraid("disconnect 999999", 3), "disconnect does not reach the server")
     require("not a missing referrer" in zeoraid("forget files -yes", 3), "forget does not reach the server")
     require("reachable" in zeoraid(f"undelete 127.0.0.1:8100 -oid {oid} -before {site.tid}", 2, 3), "undelete does not reach the server")
