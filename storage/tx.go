@@ -20,11 +20,11 @@ import (
 // Any error of a method other than a [*NotFoundError] fails the transaction, even if the function
 // ignores it. To undo a transaction, use [Revert].
 type Tx struct {
-	privateLink
-	ctx context.Context
-	s   Storage
-	tid TID
-	err error // why the transaction has failed or ended
+	privateLink //lint:ignore U1000 package kv uses it through opening.Private
+	ctx         context.Context
+	s           Storage
+	tid         TID
+	err         error // why the transaction has failed or ended
 
 	last TID           // the end of the log when the transaction began
 	head loadhint.Head // describes last
