@@ -89,7 +89,7 @@ func (r *Replica) CheckBlobRecord(record []byte) error {
 // BlobList returns the backend's list of blobs, or nil. A call of it reads the disk, so it needs a deadline.
 func (r *Replica) BlobList() txlink.BlobList { return txlink.BlobListOf(r.link()) }
 
-// NewBlobFilter returns a filter of the backend, or nil. Only this module's files have one, and it obeys their read timeout.
+// NewBlobFilter returns the backend's filter, or nil. Only file backends have one, and their read timeout limits its calls.
 func (r *Replica) NewBlobFilter() txlink.BlobFilter { return txlink.NewBlobFilter(r.raw) }
 
 // KeepsSums reports whether the backend is a [sumkeeper.Keeper].
