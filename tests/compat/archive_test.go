@@ -28,7 +28,7 @@ func TestArchive(t *testing.T) {
 		makeArchives(t, filepath.Join(dir, "archive"))
 	}
 	for _, fixture := range slices.Concat(released(t, "archive/plain"), released(t, "archive/encrypted")) {
-		t.Run(strings.TrimPrefix(fixture, "testdata/"), func(t *testing.T) {
+		t.Run(sampleName(fixture), func(t *testing.T) {
 			t.Parallel()
 			a := copyArchive(t, fixture)
 			want := listing(t, filepath.Join(filepath.Dir(fixture), "contents.txt"))

@@ -10,11 +10,11 @@
 //
 // # Stored data
 //
-// The subdirectories of every release hold what it has stored: data files with their checksums, damage marks and notes, also
+// The file data.tar.gz of every release holds what it has stored: data files with their checksums, damage marks and notes, also
 // below a codec; state directories, generations, and the databases that a mirror remembers; backup archives with their consistent
 // points and undecided timelines; the decisions, staged data and saved histories of a restore; the state of a cluster and of its
 // embedded etcd; certificates; and the journal of zeoraid-undelete. The listings authorities.txt, restore-notes.txt and
-// undelete-journal.txt also describe stored data. Never edit or delete any of these.
+// undelete-journal.txt also describe stored data. Never edit or delete any of these. Each test unpacks the directory that it needs.
 //
 // # Interfaces
 //
@@ -60,9 +60,14 @@
 //	export RAIDSTORAGE_ETCD=$(.ci/etcd) RAIDSTORAGE_PYTHON=$(.ci/python requirements.txt)
 //	export RAIDSTORAGE_ZOPE=$(.ci/python requirements-zope.txt)
 //	RAIDSTORAGE_RELEASE=$REV go test -C "$src" -count=1 -tags interop ./tests/compat
-//	cp -r "$src/tests/compat/testdata/$REV" tests/compat/testdata/
+//	from=$src/tests/compat/testdata/$REV to=$PWD/tests/compat/testdata/$REV
+//	mkdir "$to" && cp "$from"/*.txt "$to"
+//	(cd "$from" && find */ ! -type d | LC_ALL=C sort |
+//		tar -c -T - --format=gnu --hard-dereference --mtime=@0 --mode=644 --owner=0 --group=0 --numeric-owner |
+//		gzip -9n >"$to/data.tar.gz")
 //
-// Check that the new directory is small and contains no path of the machine that made it.
+// With GNU tar and gzip, equal files yield an equal archive, whatever their dates, owners and order.
+// Check that it is small, and that the files in $from contain no path of the machine that made them.
 // Stored state must also work on any later date, and on an earlier one.
 // Then delete the previous release's listings of interfaces, remove the released lines from testdata/next-api.txt, and add the
 // previous release to the older ones in .ci/full-only.

@@ -20,16 +20,6 @@ func recording() string {
 	return ""
 }
 
-// released returns the paths of a file or directory in all releases that have it.
-func released(t *testing.T, name string) []string {
-	t.Helper()
-	paths, err := filepath.Glob(filepath.Join("testdata", "*", name))
-	if err != nil || len(paths) == 0 {
-		t.Fatalf("no release has %s (%v)", name, err)
-	}
-	return paths
-}
-
 // keep checks that now contains every line of the named listing, in each release that has it.
 func keep(t *testing.T, name string, now []string) {
 	t.Helper()

@@ -28,7 +28,7 @@ func TestStored(t *testing.T) {
 		makeStored(t, filepath.Join(dir, "stored"))
 	}
 	for _, fixture := range slices.Concat(released(t, "stored/closed"), released(t, "stored/killed")) {
-		t.Run(strings.TrimPrefix(fixture, "testdata/"), func(t *testing.T) {
+		t.Run(sampleName(fixture), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			if err := os.CopyFS(dir, os.DirFS(fixture)); err != nil {
