@@ -25,7 +25,7 @@ type Certificate struct {
 func NewCertificate(t testing.TB, template x509.Certificate, issuer *Certificate) *Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	check(t, err)
+	Must(t, err)
 	if template.NotAfter.IsZero() {
 		template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
 	}
@@ -33,9 +33,9 @@ func NewCertificate(t testing.TB, template x509.Certificate, issuer *Certificate
 		issuer = &Certificate{Leaf: &template, Key: key}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, &template, issuer.Leaf, &key.PublicKey, issuer.Key)
-	check(t, err)
+	Must(t, err)
 	leaf, err := x509.ParseCertificate(der)
-	check(t, err)
+	Must(t, err)
 	return &Certificate{Leaf: leaf, Key: key}
 }
 
@@ -62,8 +62,8 @@ func (c *Certificate) TLS() tls.Certificate {
 func (c *Certificate) Write(t testing.TB, certFile, keyFile string) {
 	t.Helper()
 	der, err := x509.MarshalPKCS8PrivateKey(c.Key)
-	check(t, err)
-	check(t, errors.Join(os.WriteFile(certFile, nil, 0o600), os.WriteFile(keyFile, nil, 0o600)))
+	Must(t, err)
+	Must(t, errors.Join(os.WriteFile(certFile, nil, 0o600), os.WriteFile(keyFile, nil, 0o600)))
 	AppendPEM(t, certFile, "CERTIFICATE", c.Leaf.Raw)
 	AppendPEM(t, keyFile, "PRIVATE KEY", der)
 }
@@ -72,14 +72,7 @@ func (c *Certificate) Write(t testing.TB, certFile, keyFile string) {
 func AppendPEM(t testing.TB, path, kind string, der []byte) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-	check(t, err)
+	Must(t, err)
 	defer f.Close()
-	check(t, pem.Encode(f, &pem.Block{Type: kind, Bytes: der}))
-}
-
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	Must(t, pem.Encode(f, &pem.Block{Type: kind, Bytes: der}))
 }

@@ -26,7 +26,7 @@ func ShortDir(t testing.TB) string {
 		parent = "/tmp"
 	}
 	dir, err := os.MkdirTemp(parent, "zeo")
-	check(t, err)
+	Must(t, err)
 	t.Cleanup(func() {
 		if err := os.RemoveAll(dir); err != nil {
 			t.Error(err)

@@ -14,14 +14,14 @@ import (
 func DirSteps(t testing.TB, dir string, f func()) string {
 	t.Helper()
 	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
-	check(t, err)
+	Must(t, err)
 	defer unix.Close(fd)
 	_, err = unix.InotifyAddWatch(fd, dir, unix.IN_OPEN|unix.IN_CREATE|unix.IN_MOVED_TO)
-	check(t, err)
+	Must(t, err)
 	f()
 	events := make([]byte, 1<<16)
 	n, err := unix.Read(fd, events)
-	check(t, err)
+	Must(t, err)
 	var steps []string
 	for events = events[:n]; len(events) > 0; {
 		mask, end := binary.NativeEndian.Uint32(events[4:]), unix.SizeofInotifyEvent+binary.NativeEndian.Uint32(events[12:])

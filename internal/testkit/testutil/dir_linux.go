@@ -25,7 +25,7 @@ func PreallocatingDir(t testing.TB) string {
 func Preallocates(t testing.TB, dir string) bool {
 	t.Helper()
 	var st unix.Statfs_t
-	check(t, unix.Statfs(dir, &st))
+	Must(t, unix.Statfs(dir, &st))
 	kind := uint32(st.Type)
 	return kind == unix.EXT4_SUPER_MAGIC || kind == unix.XFS_SUPER_MAGIC || kind == unix.TMPFS_MAGIC
 }

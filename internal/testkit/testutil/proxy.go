@@ -28,7 +28,7 @@ type Proxy struct {
 func NewProxy(t testing.TB, dial func(context.Context) (net.Conn, error), relay func(ctx context.Context, from, to net.Conn, toServer bool)) *Proxy {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
+	Must(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &Proxy{listener: l, cancel: cancel, conns: map[net.Conn]bool{}}
 	serve := func(client net.Conn) {

@@ -15,7 +15,7 @@ func Python(t testing.TB) string {
 		return path
 	}
 	dir, err := os.Getwd()
-	check(t, err)
+	Must(t, err)
 	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
 			break
