@@ -1,15 +1,16 @@
-package memstorage
+package memstorage_test
 
 import (
 	"context"
 	"fmt"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func filled(b *testing.B, n int) *Storage {
-	s := New("bench")
+func filled(b *testing.B, n int) *memstorage.Storage {
+	s := memstorage.New("bench")
 	for i := range n {
 		put(b, s, storage.OID(i), 0, "some data of a common length, more or less")
 	}
@@ -32,7 +33,7 @@ func BenchmarkLoadBefore(b *testing.B) {
 func BenchmarkCommit(b *testing.B) {
 	for _, n := range []int{1, 100} {
 		b.Run(fmt.Sprintf("objects=%d", n), func(b *testing.B) {
-			s, data, serial := New("bench"), []byte("data"), storage.TID(0)
+			s, data, serial := memstorage.New("bench"), []byte("data"), storage.TID(0)
 			ctx := context.Background()
 			b.ReportAllocs()
 			for b.Loop() {

@@ -1,4 +1,4 @@
-package memstorage
+package memstorage_test
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package memstorage
+package memstorage_test
 
 import (
 	"bytes"
@@ -10,25 +10,31 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 var (
-	_ storage.Storage        = (*Storage)(nil)
-	_ storage.Undoer         = (*Storage)(nil)
-	_ storage.BlobLoader     = (*Storage)(nil)
-	_ storage.Historian      = (*Storage)(nil)
-	_ storage.RecordIterator = (*Storage)(nil)
-	_ storage.Notifier       = (*Storage)(nil)
-	_ storage.Truncater      = (*Storage)(nil)
-	_ storage.Packer         = (*Storage)(nil)
-	_ storage.Sizer          = (*Storage)(nil)
-	_ storage.UndoTxn        = (*txn)(nil)
-	_ storage.BlobTxn        = (*txn)(nil)
+	_ storage.Storage        = (*memstorage.Storage)(nil)
+	_ storage.Undoer         = (*memstorage.Storage)(nil)
+	_ storage.BlobLoader     = (*memstorage.Storage)(nil)
+	_ storage.Historian      = (*memstorage.Storage)(nil)
+	_ storage.RecordIterator = (*memstorage.Storage)(nil)
+	_ storage.Notifier       = (*memstorage.Storage)(nil)
+	_ storage.Truncater      = (*memstorage.Storage)(nil)
+	_ storage.Packer         = (*memstorage.Storage)(nil)
+	_ storage.Sizer          = (*memstorage.Storage)(nil)
 )
 
+// fullTxn is what every transaction of a memory storage implements.
+type fullTxn interface {
+	storage.Txn
+	storage.UndoTxn
+	storage.BlobTxn
+}
+
 // commit runs stage in a transaction and returns its tid.
-func commit(t testing.TB, s *Storage, stage func(*txn) error) storage.TID {
+func commit(t testing.TB, s *memstorage.Storage, stage func(fullTxn) error) storage.TID {
 	t.Helper()
 	tid, err := tryCommit(t, s, stage)
 	if err != nil {
@@ -37,14 +43,14 @@ func commit(t testing.TB, s *Storage, stage func(*txn) error) storage.TID {
 	return tid
 }
 
-func tryCommit(t testing.TB, s *Storage, stage func(*txn) error) (storage.TID, error) {
+func tryCommit(t testing.TB, s *memstorage.Storage, stage func(fullTxn) error) (storage.TID, error) {
 	t.Helper()
 	ctx := context.Background()
 	begun, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		t.Fatalf("Begin: %v", err)
 	}
-	if err := stage(begun.(*txn)); err != nil {
+	if err := stage(begun.(fullTxn)); err != nil {
 		t.Fatalf("stage: %v", err)
 	}
 	if _, err := begun.Vote(ctx); err != nil {
@@ -53,14 +59,14 @@ func tryCommit(t testing.TB, s *Storage, stage func(*txn) error) (storage.TID, e
 	return begun.Finish(ctx)
 }
 
-func put(t testing.TB, s *Storage, oid storage.OID, serial storage.TID, data string) storage.TID {
+func put(t testing.TB, s *memstorage.Storage, oid storage.OID, serial storage.TID, data string) storage.TID {
 	t.Helper()
-	return commit(t, s, func(txn *txn) error { return txn.Store(context.Background(), oid, serial, []byte(data)) })
+	return commit(t, s, func(txn fullTxn) error { return txn.Store(context.Background(), oid, serial, []byte(data)) })
 }
 
-func undo(t testing.TB, s *Storage, tids ...storage.TID) (storage.TID, error) {
+func undo(t testing.TB, s *memstorage.Storage, tids ...storage.TID) (storage.TID, error) {
 	t.Helper()
-	return tryCommit(t, s, func(txn *txn) error {
+	return tryCommit(t, s, func(txn fullTxn) error {
 		for _, tid := range tids {
 			if err := txn.Undo(context.Background(), tid); err != nil {
 				return err
@@ -71,7 +77,7 @@ func undo(t testing.TB, s *Storage, tids ...storage.TID) (storage.TID, error) {
 }
 
 // current returns the data of oid, "" when there is none.
-func current(t testing.TB, s *Storage, oid storage.OID) string {
+func current(t testing.TB, s *memstorage.Storage, oid storage.OID) string {
 	t.Helper()
 	rev, err := s.LoadBefore(context.Background(), oid, storage.MaxTID)
 	if _, missing := errors.AsType[*storage.NotFoundError](err); missing {
@@ -85,7 +91,7 @@ func current(t testing.TB, s *Storage, oid storage.OID) string {
 
 func TestUndoFollowsFileStorage(t *testing.T) {
 	t.Parallel()
-	var s Storage
+	var s memstorage.Storage
 	t1 := put(t, &s, 1, 0, "one")
 	t2 := put(t, &s, 1, t1, "two")
 	t3 := put(t, &s, 1, t2, "three")
@@ -118,7 +124,7 @@ func TestUndoFollowsFileStorage(t *testing.T) {
 
 func TestVoteWaitsForTheCommitLockUntilCanceled(t *testing.T) {
 	t.Parallel()
-	s := New("a")
+	s := memstorage.New("a")
 	first, _ := s.Begin(t.Context(), storage.Meta{})
 	if _, err := first.Vote(t.Context()); err != nil {
 		t.Fatal(err)
@@ -148,7 +154,7 @@ func TestVoteWaitsForTheCommitLockUntilCanceled(t *testing.T) {
 
 func TestOtherHandlesAreNotified(t *testing.T) {
 	t.Parallel()
-	a := New("a")
+	a := memstorage.New("a")
 	b := a.Another("b")
 	var got []storage.Invalidation
 	cancel := b.Subscribe(func(inv storage.Invalidation) { got = append(got, inv) })
@@ -165,11 +171,11 @@ func TestOtherHandlesAreNotified(t *testing.T) {
 // acknowledged transaction.
 func TestTruncateAfterCutsObjectsAndLog(t *testing.T) {
 	t.Parallel()
-	s := New("")
+	s := memstorage.New("")
 	t1 := put(t, s, 1, 0, "one")
 	t2 := put(t, s, 1, t1, "two")
 	_, before, _ := s.Size(t.Context())
-	t3 := commit(t, s, func(txn *txn) error {
+	t3 := commit(t, s, func(txn fullTxn) error {
 		return errors.Join(txn.Delete(t.Context(), 1, t2), txn.Store(t.Context(), 2, 0, []byte("x")))
 	})
 	if err := s.TruncateAfter(t.Context(), t1, t2); err == nil {
@@ -189,9 +195,9 @@ func TestTruncateAfterCutsObjectsAndLog(t *testing.T) {
 
 func TestBlobsAreUndoneWithTheirRecords(t *testing.T) {
 	t.Parallel()
-	s := New("")
+	s := memstorage.New("")
 	store := func(serial storage.TID, blob string) storage.TID {
-		return commit(t, s, func(txn *txn) error {
+		return commit(t, s, func(txn fullTxn) error {
 			return txn.StoreBlob(t.Context(), 1, serial, []byte("record"), strings.NewReader(blob))
 		})
 	}
@@ -224,11 +230,11 @@ func byteRefs(record []byte) ([]storage.OID, error) {
 
 func TestPackKeepsObjectsReachableAtOrAfterThePackTime(t *testing.T) {
 	t.Parallel()
-	s := New("")
+	s := memstorage.New("")
 	s.References = byteRefs
 	var tids []storage.TID
 	write := func(objects ...string) {
-		tids = append(tids, commit(t, s, func(txn *txn) (err error) {
+		tids = append(tids, commit(t, s, func(txn fullTxn) (err error) {
 			for _, object := range objects {
 				oid := storage.OID(object[0] - '0')
 				var serial storage.TID
@@ -281,7 +287,7 @@ func TestPackKeepsObjectsReachableAtOrAfterThePackTime(t *testing.T) {
 
 func TestPackNamesTheUnreadableRecordAndDropsNothing(t *testing.T) {
 	t.Parallel()
-	s := New("a")
+	s := memstorage.New("a")
 	t1 := put(t, s, 0, 0, "no pickle")
 	t2 := put(t, s, 0, t1, "no pickle either")
 	err := s.Pack(t.Context(), storage.PackOptions{Through: t2, GC: true})
@@ -299,7 +305,7 @@ func TestPackNamesTheUnreadableRecordAndDropsNothing(t *testing.T) {
 
 func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 	t.Parallel()
-	s := New("")
+	s := memstorage.New("")
 	s.References = func([]byte) ([]storage.OID, error) { return []storage.OID{1}, nil }
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -332,7 +338,7 @@ func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 	})
 	var serial storage.TID
 	for range 500 {
-		serial = commit(t, s, func(txn *txn) error {
+		serial = commit(t, s, func(txn fullTxn) error {
 			return errors.Join(txn.Store(ctx, 0, serial, []byte("x")), txn.Store(ctx, 1, serial, []byte("x")))
 		})
 	}
@@ -344,17 +350,17 @@ func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 // If a transaction has several errors, the first one in staging order is reported.
 func TestFirstConflictIsReported(t *testing.T) {
 	t.Parallel()
-	s := New("")
-	serial := commit(t, s, func(txn *txn) error {
+	s := memstorage.New("")
+	serial := commit(t, s, func(txn fullTxn) error {
 		return errors.Join(txn.Store(t.Context(), 1, 0, []byte("x")), txn.Store(t.Context(), 2, 0, []byte("x")))
 	})
-	_, err := tryCommit(t, s, func(txn *txn) error {
+	_, err := tryCommit(t, s, func(txn fullTxn) error {
 		return errors.Join(txn.Store(t.Context(), 1, serial-1, []byte("y")), txn.CheckCurrent(t.Context(), 2, serial-1))
 	})
 	if _, ok := errors.AsType[*storage.ConflictError](err); !ok {
 		t.Errorf("store, check: got %v, want the store's conflict", err)
 	}
-	_, err = tryCommit(t, s, func(txn *txn) error {
+	_, err = tryCommit(t, s, func(txn fullTxn) error {
 		return errors.Join(txn.CheckCurrent(t.Context(), 2, serial-1), txn.Store(t.Context(), 1, serial-1, []byte("y")))
 	})
 	if _, ok := errors.AsType[*storage.ReadConflictError](err); !ok {
@@ -365,7 +371,7 @@ func TestFirstConflictIsReported(t *testing.T) {
 // The Deferred flag is not part of the log, so copying the log to a file yields a durable copy.
 func TestLogOmitsTheDeferredFlag(t *testing.T) {
 	t.Parallel()
-	s := New("")
+	s := memstorage.New("")
 	begun, err := s.Begin(t.Context(), storage.Meta{Deferred: true, StepsBack: true})
 	if err != nil {
 		t.Fatal(err)

@@ -1,4 +1,4 @@
-package memstorage
+package memstorage_test
 
 import (
 	"errors"
@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -18,7 +19,7 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var s *Storage
+	var s *memstorage.Storage
 	var tids []storage.TID
 	line := 0
 	for step := range strings.Lines(string(script)) {
@@ -26,10 +27,10 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 		fields := strings.Split(strings.TrimSpace(step), "\t")
 		words := strings.Fields(fields[0])
 		if words[0] == "reset" {
-			s, tids = New(""), nil
+			s, tids = memstorage.New(""), nil
 			continue
 		}
-		tid, err := tryCommit(t, s, func(txn *txn) error { return perform(t, s, txn, words, tids) })
+		tid, err := tryCommit(t, s, func(txn fullTxn) error { return perform(t, s, txn, words, tids) })
 		outcome := "ok"
 		if _, refused := errors.AsType[*storage.UndoError](err); refused {
 			outcome = "refused"
@@ -51,7 +52,7 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 }
 
 // perform stages the operation of one script line.
-func perform(t *testing.T, s *Storage, txn *txn, words []string, tids []storage.TID) error {
+func perform(t *testing.T, s *memstorage.Storage, txn fullTxn, words []string, tids []storage.TID) error {
 	numbers := make([]int, len(words))
 	for i, word := range words {
 		numbers[i], _ = strconv.Atoi(word) // 0 if the word is not a number
