@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestMain makes the test binary the zeoraid command when it is started with a subcommand. Tests
@@ -24,7 +26,7 @@ func TestMain(m *testing.M) {
 	if err := os.Setenv(configEnvVar, ""); err != nil { // ignore a package on this machine
 		panic(err)
 	}
-	os.Exit(m.Run())
+	testutil.RunWithLeakCheck(m)
 }
 
 // run runs zeoraid in this process.

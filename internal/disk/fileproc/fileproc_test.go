@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/archivetest"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestMain(m *testing.M) {
@@ -24,7 +25,7 @@ func TestMain(m *testing.M) {
 		fileproc.Serve(nil)
 		return
 	}
-	m.Run()
+	testutil.RunWithLeakCheck(m)
 }
 
 func newProcess(t testing.TB) *fileproc.Process {

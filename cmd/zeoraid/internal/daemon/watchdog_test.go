@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestMain makes the test binary a watchdog or file process when a test starts it as one.
@@ -22,7 +23,7 @@ func TestMain(m *testing.M) {
 		return
 	}
 	if len(os.Args) != 3 || os.Args[1] != WatchdogCommand {
-		os.Exit(m.Run())
+		testutil.RunWithLeakCheck(m)
 	}
 	if err := RunWatchdog(os.Args[2]); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 		if err := flag.Set("test.parallel", "8"); err != nil { // the tests mostly wait
 			panic(err)
 		}
-		os.Exit(m.Run())
+		testutil.RunWithLeakCheck(m)
 	}
 	err := run(os.Stdin, os.Stdout, func(dir stateDir, step string) {
 		if os.Remove(dir.path("kill-after-"+step)) == nil {

@@ -1,0 +1,9 @@
+package siblings_test
+
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+)
+
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }
