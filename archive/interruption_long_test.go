@@ -254,6 +254,9 @@ func TestRepairDoesNotFillAFullStoreRepeatedly(t *testing.T) {
 				n++
 			}
 		}
+		if n == 0 {
+			s.Error("no repair was tried")
+		}
 		if n > 2 {
 			s.Errorf("the store was filled %d times in 12 hours", n)
 		}

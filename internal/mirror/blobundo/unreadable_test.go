@@ -2,6 +2,7 @@ package blobundo_test
 
 import (
 	"context"
+	"errors"
 	"io"
 	"strings"
 	"testing"
@@ -39,8 +40,8 @@ func TestUndoIsRefusedIfALaterChangeCannotBeRuledOut(t *testing.T) {
 		"the files":    failing(storagetest.CallOpenBlob),
 		"the contents": unreadableBlobs{memory},
 	} {
-		if err := blobundo.Check(t.Context(), s, tids[3], tids[2:3]); err == nil {
-			t.Errorf("the undo is allowed without reading %s", name)
+		if err := blobundo.Check(t.Context(), s, tids[3], tids[2:3]); !errors.Is(err, storagetest.ErrInjected) {
+			t.Errorf("after a failure to read %s, the check returns %v", name, err)
 		}
 	}
 }
