@@ -328,7 +328,7 @@ func TestStatusNamesAHostThatIsTooOld(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = "host two runs 0.7.0 or earlier; upgrade all hosts to 0.9.0 first"
+	const want = "host two runs 0.7.0 or earlier; upgrade all hosts to 0.10.0 first, one release at a time"
 	for _, v := range got.Cluster.Hosts {
 		if (v.Fault == want) != (v.Name == "two") {
 			t.Errorf("host %s has the fault %q", v.Name, v.Fault)

@@ -20,7 +20,7 @@ func TestRequestOfALeaderThatIsTooOldIsRefused(t *testing.T) {
 		return nil
 	})
 	_, err := a.execute(t.Context(), keeper)
-	if want := "the leader runs 0.7.0 or earlier; upgrade all hosts to 0.9.0 first"; err == nil || err.Error() != want {
+	if want := "the leader runs 0.7.0 or earlier; upgrade all hosts to 0.10.0 first, one release at a time"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %q", err, want)
 	}
 }

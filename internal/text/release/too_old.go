@@ -6,5 +6,5 @@ type TooOldError struct {
 }
 
 func (e *TooOldError) Error() string {
-	return e.Host + " runs 0.7.0 or earlier; upgrade all hosts to 0.9.0 first"
+	return e.Host + " runs 0.7.0 or earlier; upgrade all hosts to 0.10.0 first, one release at a time"
 }
