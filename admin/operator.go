@@ -53,14 +53,10 @@ func isPublic(r *http.Request) bool {
 	return isMonitoring(r) || path == "/status" || path == identityPath || strings.HasPrefix(path, "/page/")
 }
 
-func unauthorizedFailure(r *http.Request) *Failure {
-	f := &Failure{
+func unauthorizedFailure() *Failure {
+	return &Failure{
 		Kind: KindForbidden,
 		Text: "the admin API accepts this request only from root and the server's user, because access to the ZEO server is restricted",
 		Hint: "run the command as one of them on the server's Linux machine, or in its container; otherwise set token-file in <admin>",
 	}
-	if peer := forwardedOn(r); peer != nil {
-		f.Hint += "; if host " + oneLine(peer.host) + " runs a version before 0.10.0, run the command on the leader"
-	}
-	return f
 }

@@ -18,7 +18,7 @@ func TestPrivateLeaderTakesOnlyRequestsThatAStandbyHasChecked(t *testing.T) {
 	r := newRig(t, nil)
 	opening.Private[*admin.Server]().RequireOperator(r.server, func() bool { return true })
 	for call, want := range map[string]int{
-		`{"at":"127.0.0.1:8180"}`:                       http.StatusForbidden, // as 0.9.0 forwards the request of any user
+		`{"at":"127.0.0.1:8180"}`:                       http.StatusForbidden,
 		`{"at":"127.0.0.1:8180","operator":true}`:       http.StatusOK,
 		`{"at":"127.0.0.1:8180","certificate":"alice"}`: http.StatusOK,
 		`{"socket":"/run/zeoraid/control"}`:             http.StatusOK,

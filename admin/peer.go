@@ -36,7 +36,7 @@ type forwardedCall struct {
 	// The standby's own address, which decides the page's buttons and appears in hints.
 	At     netip.AddrPort `json:"at,omitzero"`
 	Socket string         `json:"socket,omitempty"`
-	// Operator is the standby's result of [Server.isOperator]. Versions before 0.10.0 do not check their callers.
+	// Operator is the standby's result of [Server.isOperator].
 	Operator bool `json:"operator,omitempty"`
 }
 
