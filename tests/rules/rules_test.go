@@ -94,6 +94,9 @@ func mayImportModule(from, path string) bool {
 	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "golang.org/x/net/dns/", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
 		return from == "cmd/zeoraid/internal/member" // no library can import it
 	}
+	if path == "go.uber.org/goleak" {
+		return from == "internal/testkit/testutil"
+	}
 	tests := from == "storagetest" || from == "internal/testkit/mirrorfixture"
 	return tests && strings.HasPrefix(path, "github.com/google/go-cmp/")
 }

@@ -28,7 +28,7 @@ func TestHostThatIsTooOldIsRefused(t *testing.T) {
 			s.Close()
 			t.Fatalf("a host without %q was accepted", word)
 		}
-		if want := "host two runs 0.7.0 or earlier; upgrade all hosts to 0.9.0 first"; err.Error() != want {
+		if want := "host two runs 0.7.0 or earlier; upgrade all hosts to 0.10.0 first, one release at a time"; err.Error() != want {
 			t.Errorf("without %q: got %q, want %q", word, err, want)
 		}
 	}
