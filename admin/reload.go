@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
@@ -18,7 +18,7 @@ const reloadProgressInterval = 200 * time.Millisecond
 
 // reload runs a reload, and streams its progress and its result. done is the text for success.
 func (q *request) reload(done string) {
-	var pending *opening.PendingError
+	var pending *cluster.PendingError
 	j, ok := q.begin(q.s.ctx, func(ctx context.Context, j *job) {
 		q.s.runReload(ctx, j)
 		if errors.As(j.err, &pending) {

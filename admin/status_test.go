@@ -21,7 +21,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -234,7 +235,7 @@ func TestStatusReportsLocationsSizesAndFreeSpace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	opened, err := cfg.Open(t.Context(), nil)
+	opened, err := running.Open(t.Context(), cfg, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -282,7 +283,7 @@ func TestStatusReportsCurrentSizes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		opened, err := cfg.Open(ctx, nil)
+		opened, err := running.Open(ctx, cfg, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,8 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -61,7 +60,7 @@ type adminSettings struct {
 }
 
 func (s *adminSettings) expectOwnServer() {
-	s.expect = new(opening.Private[*config.Opened]().LoadIdentity(s.path))
+	s.expect = new(config.LoadIdentity(s.path))
 }
 
 // configured reads the configuration file at its first call, which must follow the parsing of the flags.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // port describes an address on which a server listens.

@@ -12,11 +12,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
@@ -61,7 +62,7 @@ func (e env) proxy(ctx context.Context, args []string) int {
 		return usageError(set, "%v", err)
 	}
 	log := config.Log{Level: f.logLevel, Files: []config.LogFile{{Path: "STDERR", Level: f.logLevel, JSON: f.logJSON}}}
-	logger, output, err := log.Logger(e.stdout, e.stderr)
+	logger, output, err := running.OpenLog(log, e.stdout, e.stderr)
 	if err != nil {
 		printLine(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings

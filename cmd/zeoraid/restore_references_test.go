@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

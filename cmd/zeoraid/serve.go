@@ -13,8 +13,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // adminDisabled is the value of -admin that disables the admin API.
@@ -107,7 +107,7 @@ func (e env) serve(ctx context.Context, args []string) int {
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
 		Started: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, UnqualifiedForce: unqualified,
-		File: f.config, AdminFlag: slices.Contains(f.given, "admin"), Election: (*config.Cluster).Election,
+		File: f.config, AdminFlag: slices.Contains(f.given, "admin"), Election: config.Election,
 		Stdout: e.stdout, Stderr: e.stderr, OwnsProcess: e.ownsProcess,
 	}))
 }
@@ -120,7 +120,7 @@ func (e env) serveStatus(err error) int {
 	case errors.Is(err, daemon.ErrHangup):
 		return exitRestart
 	}
-	lines := opening.Lines(err)
+	lines := running.ErrorLines(err)
 	lines[0] = "zeoraid serve: " + lines[0]
 	for _, line := range lines {
 		printLine(e.stderr, "%s", line)

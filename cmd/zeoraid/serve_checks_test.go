@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )

@@ -14,9 +14,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -74,7 +75,7 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	tid := s.commitStandalone()
 
 	refused := s.start("one", nil)
-	var here *config.RecordHereError
+	var here *running.RecordHereError
 	if err := <-refused.ended; !errors.As(err, &here) || !strings.Contains(err.Error(), "run once: zeoraid serve -adopt") {
 		t.Fatalf("without -adopt: %v", err)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -37,7 +38,7 @@ func TestLogLevelFlagAppliesWithAConfigurationFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		logger, output, err := cfg.Log.Logger(io.Discard, io.Discard)
+		logger, output, err := running.OpenLog(cfg.Log, io.Discard, io.Discard)
 		if err != nil {
 			t.Fatal(err)
 		}

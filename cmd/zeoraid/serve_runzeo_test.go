@@ -11,8 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -46,7 +45,7 @@ func TestApplicationWithoutAConfigurationMovesIn(t *testing.T) {
 func TestAddressesAreCheckedWithoutListening(t *testing.T) {
 	t.Parallel()
 	check := func(a config.Address) error {
-		return opening.Private[*config.Opened]().CheckAddresses(t.Context(), config.Server{Addresses: []config.Address{a}})
+		return config.CheckAddresses(t.Context(), config.Server{Addresses: []config.Address{a}})
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)

@@ -17,8 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // configHelp follows locationHelp in a command with [sourceFlags].
@@ -116,7 +115,7 @@ func (f *sourceFlags) served(ctx context.Context, server *adminFlags) (location.
 		}
 		source.Storage = m.Name
 	}
-	access, err := opening.Private[*config.Opened]().LoadZEO(f.config)
+	access, err := config.LoadZEO(f.config)
 	if err != nil {
 		return source, err
 	}

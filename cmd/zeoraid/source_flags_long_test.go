@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"

@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // awaitScheduledPack schedules a pack for the next seconds by editing and reloading the file at path,

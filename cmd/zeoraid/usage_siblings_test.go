@@ -10,7 +10,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -57,7 +58,7 @@ func (d *databases) restart(keys, sections string, names ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	opened, err := c.Open(t.Context(), nil)
+	opened, err := running.Open(t.Context(), c, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

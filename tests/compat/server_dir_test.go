@@ -6,7 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // TestServerDirectory checks that the notes of a release still identify the server's state directory after the
@@ -17,7 +18,7 @@ func TestServerDirectory(t *testing.T) {
 		site := t.TempDir()
 		c, err := loadMirrors(t, site, "main", "main.fs", "catalog", "catalog.fs")
 		must(t, err)
-		opened, err := c.Open(t.Context(), nil)
+		opened, err := running.Open(t.Context(), c, nil)
 		must(t, err)
 		must(t, opened.Close())
 		saveMirrors(t, dir+"/server-dir", site)

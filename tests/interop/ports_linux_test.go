@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
@@ -102,7 +102,7 @@ func TestPortsOpenOnlyTheConfiguredNetworks(t *testing.T) {
 	try("one machine", "0.0.0.0", "127.0.0.1", limit, "127.0.0.1")
 
 	ctx, cfg := loadHost(t, "0.0.0.0", privateIP, "listen 0.0.0.0")
-	l, err := cfg.Cluster.Listen(ctx)
+	l, err := config.ListenForHosts(ctx, cfg.Cluster)
 	check(t, err)
 	wantReach(t, "the cluster port", l, everywhere...)
 

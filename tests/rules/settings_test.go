@@ -8,16 +8,18 @@ import (
 	"testing"
 )
 
+const settingsPackage = "internal/server/process/config"
+
 // TestEverySettingIsUsedByTheServer finds a key that is parsed but never passed on. The keys of a
 // mirror have a stricter test in package config.
 func TestEverySettingIsUsedByTheServer(t *testing.T) {
 	t.Parallel()
 	// These files only parse, validate, compare or write settings.
-	passive := regexp.MustCompile(`^config/(build|check|generate|layout|load|run_reload)`)
+	passive := regexp.MustCompile(`/config/(build|check|diff|generate|layout|load)|/running/reload`)
 	exempt := []string{"Server.EarlyVotes"} // documented to have no effect
 	used := make(map[string]bool)
 	var config *types.Package
-	for _, name := range []string{"cmd/zeoraid/internal/daemon", "config"} {
+	for _, name := range []string{"cmd/zeoraid/internal/daemon", "internal/server/process/running", settingsPackage} {
 		fset, checked, selections := typeCheck(t, name)
 		config = checked
 		for expr, sel := range selections {
@@ -56,7 +58,7 @@ func settingsType(typ types.Type) string {
 	case interface{ Elem() types.Type }:
 		return settingsType(typ.Elem())
 	case *types.Named:
-		if p := typ.Obj().Pkg(); p != nil && p.Path() == modulePath+"/config" {
+		if p := typ.Obj().Pkg(); p != nil && p.Path() == modulePath+"/"+settingsPackage {
 			return typ.Obj().Name()
 		}
 	}

@@ -40,12 +40,12 @@ var textMatchers = map[string]string{
 	"internal/text/cmdline/cmdline.go parseArguments":    "the name of a command",
 
 	// Only the layout of a text, or its repetition in the log, depends on the match.
-	"admin/page_text.go trimReason":                     "omits what the page shows next to it",
-	"internal/hosts/cluster/status.go recordIneligible": "logs a reason once",
-	"cmd/zeoraid/help.go text":                          "starts a paragraph of the manual page",
-	"internal/base/opening/errors.go Lines":             "finds a wrapped error's text, whatever it is, to break its lines",
-	"cmd/zeoraid/internal/member/maintain.go maintain":  "removes a trailing colon",
-	"resolve.go bareReason":                             "avoids naming a backend twice",
+	"admin/page_text.go trimReason":                        "omits what the page shows next to it",
+	"internal/hosts/cluster/status.go recordIneligible":    "logs a reason once",
+	"cmd/zeoraid/help.go text":                             "starts a paragraph of the manual page",
+	"internal/server/process/running/errors.go ErrorLines": "finds a wrapped error's text, whatever it is, to break its lines",
+	"cmd/zeoraid/internal/member/maintain.go maintain":     "removes a trailing colon",
+	"resolve.go bareReason":                                "avoids naming a backend twice",
 }
 
 // TestNoDecisionByWording keeps messages free to change. Use a typed error, or a field beside the text.

@@ -10,7 +10,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -239,7 +238,7 @@ func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 	r.mu.Lock()
 	r.tenure = nil
 	r.status.Leader = Leader{}
-	if errtype.Is[*opening.LossError](err) { // the operator has seen the refusal, and has not used up Config.Force
+	if errtype.Is[*LossError](err) { // the operator has seen the refusal, and has not used up Config.Force
 		r.force.active = false
 	}
 	switch {

@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -220,7 +219,7 @@ func (t *Tenure) Notice(err error) error {
 		t.stalled = stalled
 		t.mu.Unlock()
 	}
-	if yield, ok := errors.AsType[*opening.YieldError](err); ok {
+	if yield, ok := errors.AsType[*YieldError](err); ok {
 		t.end(&switchoverError{next: yield.Next, requested: true})
 	}
 	if deposed, ok := errors.AsType[*storage.DeposedError](err); ok {

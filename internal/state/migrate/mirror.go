@@ -10,7 +10,7 @@
 //	mark.go       how a standalone server shows there that a file has belonged to a mirror
 //	transfer.go   merging state into a store
 //
-// The tests of whole conversions are those of package config, in adopt_test.go and state_*_test.go.
+// The tests of whole conversions are those of package running, in adopt_test.go and state_*_test.go.
 package migrate
 
 // Mirror is a configured mirror, as one machine sees it.

@@ -4,8 +4,9 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/adminctl"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 )
 
@@ -24,7 +25,11 @@ func (d *daemon) newAdminServer(c admin.Config) (*admin.Server, error) {
 	zeo := d.Started.Server
 	hasSocket := slices.ContainsFunc(zeo.Addresses, func(a config.Address) bool { return a.Path != "" })
 	if hasSocket || IsPrivate(zeo) { // other servers need not look their callers up
-		opening.Private[*admin.Server]().RequireOperator(api, func() bool { return IsPrivate(zeo) })
+		controlOf(api).RequireOperator(func() bool { return IsPrivate(zeo) })
 	}
 	return api, nil
+}
+
+func controlOf(api *admin.Server) adminctl.Control {
+	return opening.Private[*admin.Server]().Control(api)
 }

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 )
 
@@ -22,14 +23,14 @@ const (
 // Adopt is set. Otherwise such a host refuses to start, because the other hosts would begin without
 // its records.
 func (d *daemon) adoptRecords(ctx context.Context, election cluster.Election, self string) error {
-	standalone := d.Started.Alone()
+	standalone := running.Alone(d.Started)
 	switch {
 	case len(standalone) == 0 && d.Adopt:
-		return d.Started.WasAdopted()
+		return running.WasAdopted(d.Started)
 	case len(standalone) == 0:
-		return migrate.CheckUnadopted(migrating(d.Started))
+		return migrate.CheckUnadopted(d.Started.Migrating())
 	case !d.Adopt:
-		return &config.RecordHereError{Mirror: standalone[0].Name, Dir: standalone[0].Kind.(*config.Mirror).StateDir}
+		return &running.RecordHereError{Mirror: standalone[0].Name, Dir: standalone[0].Kind.(*config.Mirror).StateDir}
 	}
 	unbounded := ctx
 	ctx, cancel := context.WithTimeout(ctx, adoptTimeout)
@@ -49,7 +50,7 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Election, se
 	}
 	var errs []error
 	for _, v := range standalone {
-		if err := d.Started.Adopt(ctx, v.Name, term.Register(v.Name), d.logger.With("storage", v.Name)); err != nil {
+		if err := running.Adopt(ctx, d.Started, v.Name, term.Register(v.Name), d.logger.With("storage", v.Name)); err != nil {
 			errs = append(errs, fmt.Errorf("-adopt: mirror %s: %w", v.Name, err))
 			continue
 		}

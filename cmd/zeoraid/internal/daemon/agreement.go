@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
@@ -145,7 +145,7 @@ func checkHost(cfg *config.Config, name string, provides []string) error {
 // leads only if it is forced, and then imposes its own file.
 func (h *host) loadAgreed(ctx context.Context, t *cluster.Tenure) error {
 	err := t.LoadAgreed(ctx, func(current, proposed *cluster.Agreed) (bool, error) {
-		return config.Applied(ctx, t, current, proposed)
+		return config.Applied(ctx, t.Register, current, proposed)
 	})
 	if err != nil {
 		return err
@@ -234,5 +234,5 @@ func (h *host) HostNames() (names []string) {
 }
 
 func (h *host) fetchStatus(ctx context.Context, name string) ([]byte, error) {
-	return h.ownCluster().FetchStatus(hostaddr.With(ctx, &h.addresses), name)
+	return config.FetchStatus(hostaddr.With(ctx, &h.addresses), h.ownCluster(), name)
 }

@@ -9,10 +9,9 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // backups implements [admin.Config.Backups].
@@ -40,7 +39,7 @@ func (s *service) backups(mirror string) (all []admin.Backup) {
 
 // consistentPoint returns [admin.Backup.ConsistentPoint].
 func (s *service) consistentPoint(mirror string) time.Time {
-	storages := opening.Private[*config.Opened]().Storages(s.opened)
+	storages := s.opened.CurrentStorages()
 	tracker := points.Of(storages[mirror])
 	if tracker == nil {
 		return time.Time{}

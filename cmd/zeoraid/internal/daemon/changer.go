@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -26,7 +26,7 @@ const settleRetry = 30 * time.Second
 type changer struct {
 	*host
 	tenure *cluster.Tenure
-	opened *config.Opened
+	opened *running.Opened
 	mu     sync.Mutex                    // held for a whole change
 	next   atomic.Pointer[config.Config] // a file with other mirrors, for which the term is ending
 }
@@ -47,7 +47,7 @@ func (c *changer) adminConfig(s *service) admin.Config {
 			lines = append(lines, c.passwordChange()...)
 		}
 		if err == nil && c.next.Load() != nil {
-			err = &opening.PendingError{Await: c.awaitNextTerm}
+			err = &cluster.PendingError{Await: c.awaitNextTerm}
 		}
 		return lines, err
 	}

@@ -9,9 +9,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
@@ -25,12 +26,12 @@ const (
 
 // checkWarnings keeps the warnings of open mirrors in line with the findings of the checks.
 type checkWarnings struct {
-	opened *config.Opened
+	opened *running.Opened
 	raised map[string][]string           // the kinds, by mirror
 	failed map[readiness.Topic]time.Time // when a mirror last reported a backend or backup itself
 }
 
-func newCheckWarnings(opened *config.Opened) *checkWarnings {
+func newCheckWarnings(opened *running.Opened) *checkWarnings {
 	return &checkWarnings{opened: opened, raised: make(map[string][]string), failed: make(map[readiness.Topic]time.Time)}
 }
 

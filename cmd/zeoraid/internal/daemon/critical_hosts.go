@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )

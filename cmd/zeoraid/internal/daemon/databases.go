@@ -13,13 +13,13 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -117,7 +117,7 @@ func (d *daemon) checkOwnFiles(file *config.Config) error {
 }
 
 // canceledPacks returns a line for each of the named mirrors that is being packed.
-func canceledPacks(opened *config.Opened, names []string) (lines []string) {
+func canceledPacks(opened *running.Opened, names []string) (lines []string) {
 	for _, name := range names {
 		if opened.Mirrors[name].Status().Pack != nil {
 			lines = append(lines, "cancel the pack of storage "+name)
@@ -129,7 +129,7 @@ func canceledPacks(opened *config.Opened, names []string) (lines []string) {
 // notAdded returns the refusal for a database that has failed to open with err.
 func notAdded(err error) error {
 	const advice = "correct that or take the section out again, because a restart with this file may fail"
-	return refuseReload("no database was added: %s; %s", opening.OneLine(opening.Lines(err)), advice)
+	return refuseReload("no database was added: %s; %s", running.OneLine(running.ErrorLines(err)), advice)
 }
 
 // withDisks returns a context in which storages take turns on the disks with those of the start.
@@ -138,10 +138,10 @@ func (d *daemon) withDisks(ctx context.Context) context.Context {
 }
 
 // awaitBackends waits until missing finds no backend in the opened mirrors. It fails if such a backend is not being resynced.
-func awaitBackends(ctx context.Context, opened *config.Opened, missing func(raidstorage.BackendStatus) bool) error {
+func awaitBackends(ctx context.Context, opened *running.Opened, missing func(raidstorage.BackendStatus) bool) error {
 	for _, name := range slices.Sorted(maps.Keys(opened.Storages)) {
 		if err := awaitBackendsOf(ctx, opened.Storages[name].(*raidstorage.Mirror), missing); err != nil {
-			return &opening.StorageError{Name: name, Err: err}
+			return &running.StorageError{Name: name, Err: err}
 		}
 	}
 	return nil

@@ -20,13 +20,13 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/succession"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -222,7 +222,7 @@ func (c *changer) switchTerm(ctx context.Context, file, cfg *config.Config, chan
 func (c *changer) fill(ctx context.Context, cfg *config.Config) error {
 	defer progress.Start(ctx, "opening the added databases").End()
 	if err := c.checkMember(cfg); err != nil { // the agreed configuration may remember other backends
-		return &opening.StorageError{Name: mirrorsOnlyIn(cfg, c.cfg.Load())[0], Err: err}
+		return &running.StorageError{Name: mirrorsOnlyIn(cfg, c.cfg.Load())[0], Err: err}
 	}
 	env := c.startEnv(ctx, cfg, c.tenure)
 	env.served, env.refounded = mirrorNames(c.cfg.Load()), false
@@ -230,7 +230,7 @@ func (c *changer) fill(ctx context.Context, cfg *config.Config) error {
 	if err := c.prepareStart(ctx, env); err != nil {
 		return err
 	}
-	apart, err := opening.Private[*config.Opened]().OpenApart(ctx, c.opened, cfg, c.exporters(), c.logger, env.start())
+	apart, err := c.opened.OpenApart(ctx, cfg, c.exporters(), c.logger, env.start())
 	if err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func (h *host) useDatabases(ctx context.Context, file *config.Config) {
 	h.gateway.SetStorages(storages)
 	h.withdrawLocked(mirrorsOnlyIn(h.exported().all, file))
 	if h.api != nil {
-		opening.Private[*admin.Server]().SetStateDirs(h.api, stateDirs(file))
+		controlOf(h.api).SetStateDirs(stateDirs(file))
 	}
 	cmdline.SetSeveral(h.logger, len(file.Storages) > 1)
 	h.logger.Info("serving other databases", "storages", mirrorNames(file))
@@ -308,7 +308,7 @@ func (h *host) removalByRestarts(failed []string) *config.Config {
 	return file
 }
 
-// awaitNextTerm implements [opening.PendingError] after step 3.
+// awaitNextTerm implements [cluster.PendingError] after step 3.
 func (c *changer) awaitNextTerm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Started.TakeOverPatience())
 	defer cancel()

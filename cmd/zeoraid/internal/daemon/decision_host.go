@@ -22,11 +22,11 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -67,7 +67,7 @@ type turn struct {
 	known *decision.Decision // as of its start
 }
 
-func (t *turn) yield(next string) { _ = t.Notice(&opening.YieldError{Next: next}) }
+func (t *turn) yield(next string) { _ = t.Notice(&cluster.YieldError{Next: next}) }
 
 // ownBid returns the bid for this host's decision, or nil.
 func (h *host) ownBid() *bid {
@@ -202,7 +202,7 @@ func (h *host) standsBackFor() string {
 }
 
 // openTurn opens the mirrors for a term, and applies this host's decision.
-func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
+func (h *host) openTurn(ctx context.Context, t *turn) (*running.Opened, error) {
 	if err := h.loadAgreed(ctx, t.Tenure); err != nil {
 		return nil, err
 	}
@@ -221,7 +221,7 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 	s.reserve = func(ctx context.Context, mirror string, floor raidstorage.TID) error {
 		return skipTIDs(ctx, t.Register(mirror), floor)
 	}
-	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
+	s.open = func(ctx context.Context, env startEnv) (*running.Opened, error) {
 		if env.decision == nil && h.turns.forced.Load() {
 			return nil, errors.New("the restore for which this host took over was not applied")
 		}

@@ -11,12 +11,13 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -34,14 +35,14 @@ type site struct {
 	release func(ctx context.Context, mirror, backend string) error
 	// reserve makes a mirror allocate only later tids.
 	reserve func(ctx context.Context, mirror string, floor storage.TID) error
-	open    func(context.Context, startEnv) (*config.Opened, error)
+	open    func(context.Context, startEnv) (*running.Opened, error)
 
 	mirrors map[string]*inventory // those of the decision; set by Check
-	opened  *config.Opened
+	opened  *running.Opened
 }
 
 // start opens the mirrors, and first applies latest if it is active.
-func (s *site) start(ctx context.Context, host string, latest *decision.Decision) (*config.Opened, error) {
+func (s *site) start(ctx context.Context, host string, latest *decision.Decision) (*running.Opened, error) {
 	if latest.Active() {
 		lock, err := s.decisions.dir.Lock(ctx)
 		if err != nil {
@@ -61,7 +62,7 @@ func (s *site) start(ctx context.Context, host string, latest *decision.Decision
 
 // Has implements [decision.Site].
 func (s *site) Has(mirror string) bool {
-	return stateDirs(s.env.cfg)[mirror] != "" || opening.Private[*config.Opened]().HasRenamed(s.env.cfg, mirror)
+	return stateDirs(s.env.cfg)[mirror] != "" || s.env.cfg.HasRenamed(mirror)
 }
 
 // Save implements [decision.Site].

@@ -11,9 +11,10 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // applyDecision applies the stored decision, or reopens the whole server for it.
@@ -75,7 +76,7 @@ func (s *standalone) restoreMirrors(ctx context.Context, d *decision.Decision, n
 
 	closed := s.closedMirrors()
 	s.rereadMirrors(closed)
-	site := s.standaloneSite(ctx, s.current.Load(), true, func(ctx context.Context, env startEnv) (*config.Opened, error) {
+	site := s.standaloneSite(ctx, s.current.Load(), true, func(ctx context.Context, env startEnv) (*running.Opened, error) {
 		return s.opened, s.opened.ReopenMirrors(ctx, env.cfg, s.logger, env.start())
 	})
 	site.env.served = slices.Collect(maps.Keys(s.opened.Mirrors))

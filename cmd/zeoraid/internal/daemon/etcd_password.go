@@ -1,8 +1,8 @@
 package daemon
 
 import (
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // etcdPassword returns the password with which this host logs in to etcd, or "" if it needs none.

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 func TestReloadReportsANewEtcdPassword(t *testing.T) {

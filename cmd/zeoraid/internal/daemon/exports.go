@@ -14,10 +14,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // exportSet is what a host exports at one time. It is immutable.
@@ -91,7 +91,7 @@ func (h *host) exportAddedLocked(ctx context.Context, file *config.Config) error
 		return nil
 	}
 	added := onlyStorages(file, names)
-	if standalone := added.Alone(); len(standalone) > 0 {
+	if standalone := running.Alone(added); len(standalone) > 0 {
 		return fmt.Errorf("the state-dir of storage %s has the membership record of a single server; give it a new one", standalone[0].Name)
 	}
 	if err := h.checkConfiguredMounts(added); err != nil {
@@ -106,15 +106,15 @@ func (h *host) exportAddedLocked(ctx context.Context, file *config.Config) error
 
 // exportLocked exports the named mirrors of file, which are not exported yet.
 func (h *host) exportLocked(ctx context.Context, file *config.Config, names []string) error {
-	private, added := opening.Private[*config.Opened](), onlyStorages(file, names)
+	added := onlyStorages(file, names)
 	next := *h.exported()
 	all := *next.all
 	all.Storages = slices.Concat(all.Storages, added.Storages)
-	exporters, err := private.Export(h.withDisks(ctx), &all, names, h.logger)
+	exporters, err := running.ExportMirrors(h.withDisks(ctx), &all, names, h.logger)
 	if err != nil {
 		return err
 	}
-	maps.Copy(h.exports.locks, private.LockTempDirs(added))
+	maps.Copy(h.exports.locks, running.LockTempDirs(added))
 	maps.Copy(exporters, next.byName)
 	next.all, next.byName = &all, exporters
 	h.exports.current.Store(&next)

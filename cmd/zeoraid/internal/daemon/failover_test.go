@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 func TestMissingMajorityIsExplained(t *testing.T) {

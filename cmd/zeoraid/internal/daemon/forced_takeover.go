@@ -10,15 +10,15 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // refusedMirrors returns the mirrors that have refused to start, or nil if the first failure in err is of another kind.
 func refusedMirrors(err error) (names []string) {
-	for i, failure := range opening.Failures(err) {
+	for i, failure := range running.Failures(err) {
 		if errtype.Is[*raidstorage.StartError](failure) {
 			names = append(names, failure.Name)
 		} else if i == 0 {
@@ -101,7 +101,7 @@ type refusal struct {
 // noteRefusal passes a refusal of the loss check on to the operator who has forced the takeover. A host that
 // was started with -force stops, like a standalone server: the flag is not used up, and must not linger.
 func (h *host) noteRefusal(ctx context.Context, t *cluster.Tenure, err error) error {
-	if errtype.Is[*opening.LossError](err) && t.Forced() {
+	if errtype.Is[*cluster.LossError](err) && t.Forced() {
 		h.refusal.Store(&refusal{explainReuse(ctx, t, err), time.Now()})
 		if t.ForcedAtStart() {
 			h.stop(err)

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/legacy"
 	"github.com/zeoraid/raidstorage/storage"
@@ -185,5 +185,5 @@ func explainReuse(ctx context.Context, t *cluster.Tenure, err error) error {
 	if hints == nil {
 		return err
 	}
-	return &blockedError{err, slices.Insert(opening.Lines(err), 1, hints...)} // hosts publish only the beginning of a failure
+	return &blockedError{err, slices.Insert(running.ErrorLines(err), 1, hints...)} // hosts publish only the beginning of a failure
 }

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
@@ -26,7 +26,7 @@ func (h *host) newGateway() *gateway.Gateway {
 	cfg := h.Started
 	settings := h.gatewayStorages(cfg, mirrorNames(cfg))
 	settings.ZEO, settings.Client = cfg.Server.ZEO(), zeoclient.Options{Label: cfg.Cluster.Self, Dial: h.peers.dialLeader}
-	settings.Timeout, settings.Fault = cfg.Cluster.LeaderTimeout(), h.standbyFault
+	settings.Timeout, settings.Fault = config.LeaderTimeout(cfg.Cluster), h.standbyFault
 	settings.Listen = func(ctx context.Context) ([]net.Listener, error) {
 		listeners, err := cfg.Server.Listen(hostaddr.With(ctx, &h.addresses))
 		h.portInUse.Store(errors.Is(err, syscall.EADDRINUSE) && settings.Leaders != nil) // only then is it tried again
@@ -47,7 +47,8 @@ func (h *host) newGateway() *gateway.Gateway {
 func (h *host) gatewayStorages(file *config.Config, added []string) gateway.Config {
 	exported := h.exported()
 	cfg := onlyStorages(exported.all, added)
-	settings := gateway.Config{Storages: mirrorNames(file), TempDirs: cfg.TransitDirs(), Replicas: make(map[string][]gateway.Replica)}
+	settings := gateway.Config{Storages: mirrorNames(file), TempDirs: running.TransitDirs(cfg),
+		Replicas: make(map[string][]gateway.Replica)}
 	for _, s := range cfg.Here() {
 		m := s.Kind.(*config.Mirror) // a cluster has only mirrors
 		for _, b := range m.Members {
@@ -61,16 +62,15 @@ func (h *host) gatewayStorages(file *config.Config, added []string) gateway.Conf
 
 // tempDirs returns the directories for the uploads of this host's clients to a mirror.
 func (h *host) tempDirs(mirror string) []string {
-	private := opening.Private[*config.Opened]()
 	if s := h.service.Load(); s != nil {
-		return private.TempDirs(s.opened, mirror)
+		return s.opened.TempDirs(mirror)
 	}
 	var leader readiness.Result
 	st := h.runner.Status()
 	if i := slices.IndexFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == st.Leader.Name }); i >= 0 {
 		_ = json.Unmarshal([]byte(st.Hosts[i].Checks), &leader) // without a result, no backend is known to be out of service
 	}
-	return private.StandbyTempDirs(h.cfg.Load(), mirror, leader.OutOfService[mirror])
+	return running.StandbyTempDirs(h.cfg.Load(), mirror, leader.OutOfService[mirror])
 }
 
 // outOfService returns [readiness.Result.OutOfService].
@@ -78,7 +78,7 @@ func (h *host) outOfService() map[string][]string {
 	all := make(map[string][]string)
 	if s := h.service.Load(); s != nil {
 		for name := range s.opened.Mirrors {
-			if backends := opening.Private[*config.Opened]().OutOfService(s.opened, name); backends != nil {
+			if backends := s.opened.OutOfService(name); backends != nil {
 				all[name] = backends
 			}
 		}

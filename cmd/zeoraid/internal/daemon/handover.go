@@ -9,9 +9,10 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // handover changes the owner of root's files to the user that the server will run as. Earlier
@@ -40,7 +41,7 @@ func (h *handover) chownAll(cfg *config.Config) error {
 			if h.restoring {
 				h.unmounted = append(h.unmounted, awayDuringRestore(k)...)
 			} else {
-				h.unmounted = append(h.unmounted, k.Away()...)
+				h.unmounted = append(h.unmounted, running.AwayFiles(k)...)
 			}
 			mirrors = append(mirrors, k)
 		}

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"net"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 

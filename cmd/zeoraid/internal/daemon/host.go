@@ -16,9 +16,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
@@ -105,7 +106,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	h.started.Store(true)
 	bound := *cfg.Cluster
 	bound.ListenAddress = &portAddress
-	portListener, err := bound.Listen(ctx)
+	portListener, err := config.ListenForHosts(ctx, &bound)
 	if err != nil {
 		return err
 	}
@@ -114,7 +115,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		return errors.Join(err, portListener.Close())
 	}
 	h.gateway = h.newGateway()
-	port := cfg.PortConfig(nil, d.logger)
+	port := running.PortConfig(cfg, nil, d.logger)
 	port.Exporter = func(backend string) *remote.Exporter { return h.exporters()[backend] }
 	port.Answer = h.peers.answer
 	if h.api != nil {

@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
@@ -45,7 +46,7 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 				group.Go(func() {
 					h := &host{daemon: &daemon{Options: Options{Started: new(config.Config)}}, runner: runner}
 					h.exports.current.Store(new(exportSet))
-					h.watchHosts(ctx, &config.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
+					h.watchHosts(ctx, &running.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
 				})
 				attend := func(h cluster.Host) {
 					for range 5 {

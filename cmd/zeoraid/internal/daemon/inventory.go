@@ -18,9 +18,9 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )

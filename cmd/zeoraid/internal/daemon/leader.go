@@ -14,9 +14,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -58,7 +59,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 type leadership struct {
 	*host
 	tenure  *cluster.Tenure
-	opened  *config.Opened
+	opened  *running.Opened
 	changes *changer
 	termAPI *admin.Server // answers for the mirrors; nil if the admin API is disabled
 	serving bool          // the gateway serves the mirrors
@@ -141,14 +142,14 @@ func (l *leadership) stopAPI(ctx context.Context) error {
 
 // openTerm opens the mirrors. It discards the commits whose loss an operator has accepted only if
 // the mirrors do not open otherwise, and only once.
-func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*config.Opened, error) {
+func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*running.Opened, error) {
 	if err := h.yieldToRestorer(ctx, env); err != nil {
 		return nil, t.Notice(err)
 	}
 	if err := h.prepareStart(ctx, env); err != nil {
 		return nil, h.noteRefusal(ctx, t, err)
 	}
-	opened, err := env.cfg.OpenTerm(ctx, t, h.exporters(), h.logger, env.start())
+	opened, err := running.OpenTerm(ctx, env.cfg, t, h.exporters(), h.logger, env.start())
 	if refused := refusedMirrors(err); refused != nil && env.decision == nil && h.mayDiscardCommits(t) {
 		forced, failed := h.forceRefused(ctx, env, refused)
 		if failed != nil {
@@ -157,7 +158,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*
 		if forced != nil {
 			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts",
 				"trusted", forced.Trusted(), "err", err)
-			opened, err = forced.OpenTerm(ctx, t, h.exporters(), h.logger, opening.Start{})
+			opened, err = running.OpenTerm(ctx, forced, t, h.exporters(), h.logger, opening.Start{})
 		}
 	}
 	if err != nil {
@@ -182,7 +183,7 @@ func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenu
 		forceAgain:     t.ForcedAnew(),
 		refounded:      embedded && store.Refounded(),
 		backends: func(mirror string) ([]storage.Backend, error) {
-			return cfg.Backends(mirror, t, h.exporters(), h.logger)
+			return running.Backends(cfg, mirror, t, h.exporters(), h.logger)
 		},
 	}
 	env.record = func(mirror string) (*raidstorage.Membership, error) {

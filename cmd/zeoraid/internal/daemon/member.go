@@ -5,9 +5,10 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
@@ -34,7 +35,7 @@ func (h *host) openElection(self config.Host, listen config.Address) (election c
 	}
 	h.member = supervisor
 	h.amendCluster(func(c *config.Cluster) { c.Store = supervisor.Store })
-	adopts := len(h.Started.Alone()) > 0
+	adopts := len(running.Alone(h.Started)) > 0
 	stop = background.Go(context.Background(), func(ctx context.Context) {
 		supervisor.Run(ctx, func() member.Cluster { return h.memberState(adopts) })
 	})

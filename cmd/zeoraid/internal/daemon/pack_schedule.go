@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // warningPackHosts is the kind of the warning that a failover would change or end the scheduled packs.

@@ -22,11 +22,11 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
@@ -121,7 +121,7 @@ func newPeers(h *host, self config.Host) *peers {
 	return &peers{
 		h:        h,
 		self:     process{self.Name, self.Address.String(), rand.Text()},
-		tls:      h.Started.Cluster.DialTLS(),
+		tls:      config.DialTLS(h.Started.Cluster),
 		verified: make(map[string]process),
 	}
 }

@@ -5,16 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 )
-
-func migrating(c *config.Config) (mirrors []migrate.Mirror, configured []string) {
-	return opening.Private[*config.Opened]().Migrating(c)
-}
 
 // copyReferrers keeps each mirror's referrers beside the data files of a standby, which may become a single server
 // without ever having led (rule K21). It returns when ctx is done.
@@ -31,7 +25,7 @@ func (h *host) copyReferrers(ctx context.Context) {
 	}, h.logger)
 	poll(ctx, configPollInterval, func() {
 		if h.runner.Status().Role == cluster.StandsBy { // a leader writes its own copies
-			mirrors, _ := migrating(h.cfg.Load())
+			mirrors, _ := h.cfg.Load().Migrating()
 			update(ctx, mirrors)
 		}
 	})
@@ -56,7 +50,7 @@ func (h *host) handOverReferrers(ctx context.Context) {
 		if h.runner.Status().Role != cluster.StandsBy { // a leader takes its own when it opens the mirrors
 			return
 		}
-		if mirrors, _ := migrating(h.cfg.Load()); migrate.HandOverReferrers(ctx, mirrors, h.logger, send) {
+		if mirrors, _ := h.cfg.Load().Migrating(); migrate.HandOverReferrers(ctx, mirrors, h.logger, send) {
 			stop()
 		}
 	})
@@ -88,8 +82,8 @@ func (h *host) inheritReferrer(ctx context.Context, r referrer) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
-	_, configured := migrating(h.cfg.Load())
-	mirror := opening.Private[*config.Opened]().Storages(s.opened)[r.Mirror]
+	_, configured := h.cfg.Load().Migrating()
+	mirror := s.opened.CurrentStorages()[r.Mirror]
 	err := migrate.InheritReferrer(ctx, mirror, r.Mirror, r.Storage, r.Entry, migrate.RemovedMirrors(s.tenure, configured))
 	if err != nil {
 		h.logger.Debug("cannot store a referrer from another host", "storage", r.Mirror, "err", err)

@@ -7,7 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // Each mirror has its own membership record, so a reload cannot change several atomically. It checks all
@@ -61,9 +62,9 @@ func inSteps(mirrors []string, dryRun bool, step stepFunc) (lines []string, err 
 	return lines, err
 }
 
-// reloadMirrors is [config.Opened.Reload] for any number of mirrors. After each step, it calls applied with
+// reloadMirrors is [running.Opened.Reload] for any number of mirrors. After each step, it calls applied with
 // the configuration that is then in effect.
-func reloadMirrors(ctx context.Context, opened *config.Opened, from, to *config.Config, logger *slog.Logger, dryRun bool, applied func(*config.Config)) ([]string, error) {
+func reloadMirrors(ctx context.Context, opened *running.Opened, from, to *config.Config, logger *slog.Logger, dryRun bool, applied func(*config.Config)) ([]string, error) {
 	return inSteps(editedMirrors(from, to), dryRun, func(_ string, postponed []string, dryRun bool) ([]string, error) {
 		next := *to
 		next.Storages = slices.Clone(to.Storages)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // newArchivesTimeout bounds the search for the archives that a reload adds.

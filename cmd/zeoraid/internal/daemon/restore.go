@@ -26,7 +26,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
@@ -34,6 +33,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -124,7 +125,7 @@ func (d *daemon) explainNoRestore(err error) {
 // checkConfiguredMounts keeps a host from offering an unmounted disk to a leader that looks for data.
 func (d *daemon) checkConfiguredMounts(cfg *config.Config) error {
 	for _, r := range d.configuredRestorers(cfg) {
-		if cfg.WasAdopted() != nil && cfg.Alone() == nil { // it has never been a server
+		if running.WasAdopted(cfg) != nil && running.Alone(cfg) == nil { // it has never been a server
 			if err := r.checkMounts(nil); err != nil {
 				return r.explain(err)
 			}
@@ -143,7 +144,7 @@ func (r *restorer) explain(err error) error {
 	} else if hint := location.Hint(err); hint != "" {
 		err = fmt.Errorf("%w; %s", err, hint)
 	}
-	return &opening.StorageError{Name: r.name, Err: fmt.Errorf("restore-if-missing: %w", err)}
+	return &running.StorageError{Name: r.name, Err: fmt.Errorf("restore-if-missing: %w", err)}
 }
 
 // ask waits for an objection of the archive's owner.

@@ -14,9 +14,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -29,17 +30,16 @@ import (
 // lifetime. A cluster host has one for each term in which it leads, with the server of its gateway.
 type service struct {
 	*daemon
-	opened *config.Opened
+	opened *running.Opened
 	server *zeoserver.Server
 	tenure *cluster.Tenure // nil on a standalone server
 }
 
 // newService creates the ZEO server for opened. The caller must close it.
-func (d *daemon) newService(opened *config.Opened) (*service, error) {
+func (d *daemon) newService(opened *running.Opened) (*service, error) {
 	settings := d.Started.Server.ZEO()
 	settings.Storages, settings.Logger = opened.Storages, d.logger
-	tempDirs := func(name string) []string { return opening.Private[*config.Opened]().TempDirs(opened, name) }
-	server, err := opening.Private[*zeoserver.Server]().New(settings, tempDirs)
+	server, err := opening.Private[*zeoserver.Server]().New(settings, opened.TempDirs)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (s *service) adminConfig(apply applyFunc) admin.Config {
 
 // identityOf returns [admin.Config.Identity] for the configuration in effect.
 func identityOf(current func() *config.Config) func() serverid.Identity {
-	return func() serverid.Identity { return opening.Private[*config.Opened]().Identity(current()) }
+	return func() serverid.Identity { return current().Identity() }
 }
 
 // goServe runs serve in group, and passes its error to fail at once.

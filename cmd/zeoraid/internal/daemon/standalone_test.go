@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // Two sites on one machine have the same default admin address. The second one still serves its

@@ -13,10 +13,11 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/succession"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -93,7 +94,7 @@ func (h *host) mirrors() []succession.Mirror {
 func (l *leadership) mirrors() []succession.Mirror { return snapshotMirrors(l.opened) }
 
 // snapshotMirrors returns the mirrors in the order of their names.
-func snapshotMirrors(opened *config.Opened) (all []succession.Mirror) {
+func snapshotMirrors(opened *running.Opened) (all []succession.Mirror) {
 	for _, name := range slices.Sorted(maps.Keys(opened.Mirrors)) {
 		all = append(all, succession.Of(name, opened.Mirrors[name]))
 	}

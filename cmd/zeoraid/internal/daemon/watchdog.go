@@ -10,10 +10,10 @@ import (
 	"os/exec"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // WatchdogCommand is the hidden subcommand with which a host starts its own executable as its
@@ -62,7 +62,7 @@ func (h lockHolder) release() error {
 	if h.Cluster == nil {
 		return errors.New("cannot release the leader lock: the server sent no cluster configuration")
 	}
-	election, err := h.Cluster.Election()
+	election, err := config.Election(h.Cluster)
 	if err != nil {
 		return err
 	}

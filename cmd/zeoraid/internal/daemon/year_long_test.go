@@ -19,8 +19,9 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -73,7 +74,7 @@ type ordinarySite struct {
 	*standalone
 	t        *testing.T
 	dir      string
-	log      *config.LogOutput
+	log      *running.LogOutput
 	renewals map[string]time.Time
 }
 
@@ -117,9 +118,9 @@ func (s *ordinarySite) start() {
 	cfg, err := config.Load(s.path("conf"), config.Options{})
 	s.must(err)
 	var logger *slog.Logger
-	logger, s.log, err = cfg.Log.Logger(io.Discard, io.Discard)
+	logger, s.log, err = running.OpenLog(cfg.Log, io.Discard, io.Discard)
 	s.must(err)
-	opened, err := cfg.Open(s.t.Context(), logger)
+	opened, err := running.Open(s.t.Context(), cfg, logger)
 	s.must(err)
 	d := &daemon{Options: Options{Started: cfg, File: cfg.Path}, logger: logger}
 	s.standalone = &standalone{service: &service{daemon: d, opened: opened}, checks: newCheckWarnings(opened)}

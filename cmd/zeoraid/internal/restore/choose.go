@@ -22,10 +22,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -26,12 +26,11 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
@@ -95,7 +94,7 @@ func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe 
 		return
 	}
 	me := describe(ctx)
-	me.Identity = opening.Private[*config.Opened]().Identity(cfg)
+	me.Identity = cfg.Identity()
 	me.Sources = make(map[string][]*Source)
 	me.Horizons = make(map[string]map[string]storage.TID)
 	for _, v := range cfg.Here() {
@@ -161,7 +160,7 @@ func (p *Plan) checkMirrorsKnown(context.Context) error {
 
 // askHosts runs the first round with all hosts.
 func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, error) {
-	secure, err := c.DialTLS()()
+	secure, err := config.DialTLS(c)()
 	if err != nil {
 		return nil, err
 	}

@@ -12,10 +12,10 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -39,11 +39,10 @@ func (p *Plan) checkHost(context.Context) error {
 // checkServers refuses a configuration that leads to the server of another site: through a state directory, where
 // that server would find the decision, or through the address of a host.
 func (p *Plan) checkServers(ctx context.Context) error {
-	api := opening.Private[*config.Opened]()
-	if err := api.CheckStateOwner(ctx, p.Config); err != nil {
+	if err := p.Config.CheckStateOwner(ctx); err != nil {
 		return location.Refuse("give each site its own state-dir; if this file replaces the other, move it to that path", "%v", err)
 	}
-	own := api.Identity(p.Config)
+	own := p.Config.Identity()
 	for _, v := range p.peers {
 		if v.Identity.File == own.File { // after a loss, this host's copy may be the first to name the new disks
 			continue
@@ -93,7 +92,7 @@ func (p *Plan) warnOfUnseenServer(context.Context) error {
 // checkDirs refuses a configuration that does not lead to the files of this machine's server: a standalone configuration
 // on a host of a cluster, or relative paths in the wrong working directory.
 func (p *Plan) checkDirs(ctx context.Context) error {
-	if cfg := p.Config; cfg.Cluster == nil && cfg.Alone() == nil && cfg.WasAdopted() == nil {
+	if cfg := p.Config; cfg.Cluster == nil && running.Alone(cfg) == nil && running.WasAdopted(cfg) == nil {
 		return location.Refuse("use the configuration with the <cluster> section", "%s belongs to a host of a cluster", p.dir)
 	}
 	var dirs, files []string

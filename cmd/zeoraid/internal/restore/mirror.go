@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

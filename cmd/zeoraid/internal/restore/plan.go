@@ -19,8 +19,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"

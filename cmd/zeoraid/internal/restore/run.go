@@ -15,9 +15,9 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

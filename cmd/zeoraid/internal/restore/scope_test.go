@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // An idle leader claims to commit until its next health check.

@@ -14,12 +14,13 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -220,7 +221,7 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		f, isFile := v.Kind.(*config.FileStorage)
 		if !isFile {
 			all = append(all, s.examine(ctx, at, func(ctx context.Context) (storage.Storage, error) {
-				backends, err := cfg.Backends(mirror, nil, nil, slog.New(slog.DiscardHandler))
+				backends, err := running.Backends(cfg, mirror, nil, nil, slog.New(slog.DiscardHandler))
 				if err != nil {
 					return nil, err
 				}

@@ -12,12 +12,12 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

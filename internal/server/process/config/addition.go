@@ -1,4 +1,4 @@
-package opening
+package config
 
 // Addition describes the section that "zeoraid add" inserts into a configuration file.
 type Addition struct {

@@ -28,7 +28,7 @@ type Backup struct {
 	TempDir string
 	S3      s3.Config // URL supplies Bucket and Prefix
 	// RestoreIfMissing makes "zeoraid serve" restore the mirror from this backup if it has lost everything.
-	// [Config.Open] restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
+	// running.Open restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
 	RestoreIfMissing bool
 	// FileProcess is set only by "zeoraid serve", which accesses a directory archive, the key and the
 	// credentials through a child process.
@@ -37,7 +37,7 @@ type Backup struct {
 
 // Backups returns the backups of all mirrors.
 func (c *Config) Backups() (all []Backup) {
-	for _, m := range mirrors(c.Storages) {
+	for _, m := range Mirrors(c.Storages) {
 		all = append(all, m.Backups...)
 	}
 	return all

@@ -111,14 +111,14 @@ func (b *builder) checkBackups() {
 	}
 }
 
-// checkBackupLinks repeats checkBackups with symbolic links resolved. It is not part of [Load],
+// CheckBackupLinks repeats checkBackups with symbolic links resolved. It is not part of [Load],
 // which standbys call repeatedly, because it accesses disks. It is incomplete if one of them hangs.
-func (c *Config) checkBackupLinks() error {
+func (c *Config) CheckBackupLinks() error {
 	all := c.Backups()
 	if len(all) == 0 {
 		return nil
 	}
-	used, _ := withDiskTimeout(func() []string { return c.storagePaths(c.Here(), "", mounts.Resolve) })
+	used, _ := WithDiskTimeout(func() []string { return c.storagePaths(c.Here(), "", mounts.Resolve) })
 	archives := diskguard.New("") // one guard, so that the waits do not add up
 	resolve := func(path string) string {
 		resolved, _ := diskguard.Call(context.Background(), archives, diskguard.OptionalTimeout,

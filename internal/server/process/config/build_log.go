@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"log/slog"
+	"log/syslog"
 	"maps"
 	"math"
 	"slices"
@@ -33,7 +34,7 @@ func (b *builder) log(n *node) Log {
 func (b *builder) logFile(n *node) LogFile {
 	s := b.section(n)
 	defer s.end()
-	v := LogFile{Level: allLevels}
+	v := LogFile{Level: AllLevels}
 	s.require("path")
 	read(s, "path", &v.Path, b.l.parsePlainPath)
 	read(s, "level", &v.Level, parseLevel)
@@ -57,7 +58,7 @@ func (b *builder) logFile(n *node) LogFile {
 func (b *builder) syslog(n *node) SyslogTarget {
 	s := b.section(n)
 	defer s.end()
-	v := SyslogTarget{Level: allLevels, Facility: "user", Address: Address{Host: "localhost", Port: 514}}
+	v := SyslogTarget{Level: AllLevels, Facility: "user", Address: Address{Host: "localhost", Port: 514}}
 	read(s, "address", &v.Address, func(text string) (Address, error) {
 		a, err := parseAddress(text, "localhost")
 		if err == nil && a.Path == "" && a.Port == 0 {
@@ -66,7 +67,7 @@ func (b *builder) syslog(n *node) SyslogTarget {
 		return a, err
 	})
 	read(s, "facility", &v.Facility, func(text string) (string, error) {
-		known := facilities()
+		known := Facilities()
 		if _, ok := known[lower(text)]; !ok {
 			return "", fmt.Errorf("%s is not a syslog facility; %s", quote(text), suggest(text, slices.Sorted(maps.Keys(known))))
 		}
@@ -111,8 +112,8 @@ func (b *builder) rotation(s *section, v *LogFile) {
 	}
 }
 
-// allLevels is lower than every level that is logged.
-const allLevels = slog.LevelDebug - 4
+// AllLevels is lower than every level that is logged.
+const AllLevels = slog.LevelDebug - 4
 
 // parseLevel parses a Python log level: a name, or a number from 0 to 50.
 func parseLevel(text string) (slog.Level, error) {
@@ -132,5 +133,16 @@ func parseLevel(text string) (slog.Level, error) {
 		}
 	}
 	// Python has info at 20 with steps of 10; slog has it at 0 with steps of 4.
-	return max(allLevels, slog.Level((n-20)*4/10)), nil
+	return max(AllLevels, slog.Level((n-20)*4/10)), nil
+}
+
+// Facilities maps ZConfig's facility names to priorities.
+func Facilities() map[string]syslog.Priority {
+	return map[string]syslog.Priority{
+		"kern": syslog.LOG_KERN, "user": syslog.LOG_USER, "mail": syslog.LOG_MAIL, "daemon": syslog.LOG_DAEMON,
+		"auth": syslog.LOG_AUTH, "syslog": syslog.LOG_SYSLOG, "lpr": syslog.LOG_LPR, "news": syslog.LOG_NEWS,
+		"uucp": syslog.LOG_UUCP, "cron": syslog.LOG_CRON, "authpriv": syslog.LOG_AUTHPRIV, "ftp": syslog.LOG_FTP,
+		"local0": syslog.LOG_LOCAL0, "local1": syslog.LOG_LOCAL1, "local2": syslog.LOG_LOCAL2, "local3": syslog.LOG_LOCAL3,
+		"local4": syslog.LOG_LOCAL4, "local5": syslog.LOG_LOCAL5, "local6": syslog.LOG_LOCAL6, "local7": syslog.LOG_LOCAL7,
+	}
 }

@@ -42,7 +42,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 			continue
 		}
 		v.Members = append(v.Members, b.storage(m, v.StateDir))
-		if backend := v.Members[len(v.Members)-1]; hasFile(backend) {
+		if backend := v.Members[len(v.Members)-1]; HasFile(backend) {
 			nested, isNested := backend.Kind.(*Mirror)
 			hasPackGC = append(hasPackGC, isNested && nested.PackGCSet || m.position("pack-gc") != m.pos)
 		}
@@ -52,7 +52,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	if len(backends) == 0 {
 		s.fault(n.pos, "%s has no backends; add sections such as <filestorage 1>", s.title())
 	}
-	if len(v.Members) > 0 && countFull(v.Members) == 0 {
+	if len(v.Members) > 0 && CountFull(v.Members) == 0 {
 		s.fault(n.pos, "%s has no backend with the role full", s.title())
 	}
 	for _, k := range keys[1:] {
@@ -73,13 +73,13 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	return v
 }
 
-// countFull counts the backends that quorums refer to.
-func countFull(backends []Storage) int {
+// CountFull counts the backends that quorums refer to.
+func CountFull(backends []Storage) int {
 	return len(slices.DeleteFunc(slices.Clone(backends), func(v Storage) bool { return v.Role != storage.RoleFull }))
 }
 
 func (m *Mirror) readQuorum(s *section, key string, field *int) {
-	s.integer(key, field, 1, int64(max(countFull(m.Members), 1)))
+	s.integer(key, field, 1, int64(max(CountFull(m.Members), 1)))
 }
 
 // readAllTimeouts reads gocept.zeoraid's key, which is the default for four timeouts.
@@ -279,3 +279,7 @@ func (b *builder) isOwnAddress(a Address) bool {
 		return (own.Path != "" || own.Port != 0) && endpointOf(own, "") == endpointOf(a, "")
 	})
 }
+
+// leaderOpenTimeout is the default of open-timeout in a cluster. It is short, so that the backend
+// of a dead host does not delay a failover. The backend rejoins automatically later.
+const leaderOpenTimeout = 2 * time.Second

@@ -243,7 +243,7 @@ func (c checker) settings() {
 	}
 	// Resolving the links would leave a thread behind in each round while a disk hangs.
 	if c.report.Config != nil && !c.running {
-		if err := c.config.checkBackupLinks(); err != nil {
+		if err := c.config.CheckBackupLinks(); err != nil {
 			c.fail(c.config.Backups()[0].Pos, err)
 		}
 	}
@@ -320,8 +320,8 @@ func (c checker) clusterExposure(v *Cluster, pos Pos) {
 
 func (c checker) garbageCollection() {
 	for _, v := range c.config.Storages {
-		if c.config.packsBlindly(v) {
-			c.warn(v.Pos, fmt.Errorf("a pack of storage %s removes the objects that only another database refers to; %s", quote(v.Name), blindPackHint))
+		if c.config.PacksBlindly(v) {
+			c.warn(v.Pos, fmt.Errorf("a pack of storage %s removes the objects that only another database refers to; %s", quote(v.Name), BlindPackHint))
 		}
 	}
 }

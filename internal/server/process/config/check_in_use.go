@@ -13,14 +13,14 @@ import (
 )
 
 // DescribeFiles adds the files that a server with c uses to v.
-func (privateAPI) DescribeFiles(c *Config, v *readiness.Server) {
+func (c *Config) DescribeFiles(v *readiness.Server) {
 	own := checker{builder: &builder{config: c}, report: &Report{root: new(node)}}
 	own.eachTLS(func(_ Pos, t *TLS) {
 		if unused := t == c.Admin.TLS && c.Admin.Address == nil; !unused {
 			v.TLS = append(v.TLS, t.paths())
 		}
 	})
-	for _, m := range mirrors(c.Storages) {
+	for _, m := range Mirrors(c.Storages) {
 		if m.OnEvent != "" && !own.neverLeads() {
 			v.Programs = append(v.Programs, m.OnEvent)
 		}
@@ -73,7 +73,7 @@ func (c checker) programsInUse() {
 		return
 	}
 	paths := slices.Clone(c.watch.Server.Programs)
-	for _, m := range mirrors(c.config.Storages) {
+	for _, m := range Mirrors(c.config.Storages) {
 		paths = slices.DeleteFunc(paths, func(path string) bool { return path == m.OnEvent })
 	}
 	for _, path := range paths {

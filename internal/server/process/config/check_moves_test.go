@@ -5,8 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 func TestChecksFindAMoveThatWasNotApplied(t *testing.T) {
@@ -17,8 +18,8 @@ func TestChecksFindAMoveThatWasNotApplied(t *testing.T) {
 		{"1KB", "2KB", ""},
 	} {
 		watch := readiness.NewWatch()
-		watch.Server.Shared = load(t, layoutFile, nil).Shared()
-		path := write(t, map[string]string{"zeo.conf": strings.Replace(layoutFile, edit.from, edit.to, 1)})
+		watch.Server.Shared = configtest.Load(t, layoutFile, nil).Shared()
+		path := configtest.Write(t, map[string]string{"zeo.conf": strings.Replace(layoutFile, edit.from, edit.to, 1)})
 		_, err := config.Check(path, config.Options{Host: "one", Watch: watch})
 		found := fmt.Sprint(watch.Result.Findings)
 		if err != nil || !strings.Contains(found, edit.want) || edit.want == "" && strings.Contains(found, "elsewhere") {
@@ -29,7 +30,7 @@ func TestChecksFindAMoveThatWasNotApplied(t *testing.T) {
 
 func TestChecksFindAnotherClusterName(t *testing.T) {
 	t.Parallel()
-	file, path := load(t, layoutFile, nil).Cluster, write(t, map[string]string{"zeo.conf": layoutFile})
+	file, path := configtest.Load(t, layoutFile, nil).Cluster, configtest.Write(t, map[string]string{"zeo.conf": layoutFile})
 	for _, running := range []string{file.Name, "other"} {
 		watch := readiness.NewWatch()
 		watch.Server.Election = readiness.Election(running, file.Etcd.URLs)

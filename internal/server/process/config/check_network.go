@@ -69,9 +69,9 @@ func (c checker) unappliedMoves() {
 	for _, h := range c.config.Cluster.Hosts {
 		compare(c.report.Position("cluster", ""), "host "+h.Name, h.Address.String())
 	}
-	for name, m := range mirrors(c.config.Storages) {
+	for name, m := range Mirrors(c.config.Storages) {
 		for _, v := range m.Members {
-			compare(v.Pos, "backend "+MemberName(name, v.Name), identity(v, ""))
+			compare(v.Pos, "backend "+MemberName(name, v.Name), BackendIdentity(v, ""))
 		}
 	}
 }

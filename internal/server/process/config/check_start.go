@@ -28,7 +28,7 @@ func (c checker) startQuorums() {
 	}
 	var failed []string
 	reasons := make(map[string]string)
-	for name, m := range mirrors(c.config.Storages) {
+	for name, m := range Mirrors(c.config.Storages) {
 		if reasons[name] = c.whyRefused(m); reasons[name] != "" && !c.awaitsRestore(name) {
 			failed = append(failed, name)
 		}
@@ -38,7 +38,7 @@ func (c checker) startQuorums() {
 		hint += "; " + advice
 	}
 	for _, name := range failed {
-		pos := c.config.Storages[indexOf(c.config.Storages, name)].Pos
+		pos := c.config.Storages[IndexOf(c.config.Storages, name)].Pos
 		c.l.faults.add(pos, "mirror "+name+" cannot start: "+reasons[name], hint)
 	}
 }
@@ -55,9 +55,9 @@ func (c checker) whyRefused(m *Mirror) string {
 		}
 		err := c.needed(filepath.Dir(f.Path), func() error {
 			switch {
-			case m.dirToCreate(v) != "":
+			case DirToCreate(m, v) != "":
 				return nil
-			case record.Identities[v.Name] != identity(v, m.StateDir): // a reload may be about to fill it
+			case record.Identities[v.Name] != BackendIdentity(v, m.StateDir): // a reload may be about to fill it
 				return c.checkDataFile(f)
 			}
 			return cmp.Or(c.checkDataFile(f), checkNotLost(f.Path, record.Last != nil))
@@ -94,7 +94,7 @@ func (c checker) startRecord(m *Mirror) (record raidstorage.Membership, need int
 	if err != nil {
 		return raidstorage.Membership{}, 0
 	}
-	need = cmp.Or(m.WriteQuorum, limits.DefaultWriteQuorum(countFull(m.Members)))
+	need = cmp.Or(m.WriteQuorum, limits.DefaultWriteQuorum(CountFull(m.Members)))
 	if record.Interim {
 		need = 1
 	}
@@ -114,7 +114,7 @@ func checkNotLost(path string, hadData bool) error {
 // awaitsRestore reports whether "zeoraid restore" has prepared data that the next start gives to the mirror.
 func (c checker) awaitsRestore(mirror string) bool {
 	type choice struct{ Mirror string }
-	awaits, _ := withDiskTimeout(func() bool {
+	awaits, _ := WithDiskTimeout(func() bool {
 		var d struct {
 			State   string
 			Choices []choice

@@ -89,7 +89,7 @@ func (c checker) stateDir(pos Pos, m *Mirror, unavailable reporter) (id string, 
 		return "", false
 	}
 	if cluster == nil {
-		unavailable(pos, m.checkStandalone())
+		unavailable(pos, CheckStandalone(m))
 	}
 	if os.Geteuid() == 0 && c.config.Runner.User == "" {
 		c.key(c.warn, pos, "state-dir", checkLeftByRoot(m.StateDir))
@@ -107,7 +107,7 @@ func (m *Mirror) readState(cluster *Cluster) (id string, err error) {
 	if cluster == nil {
 		var record raidstorage.Membership
 		err := cmp.Or(statefile.Read(in("membership.json"), &record), statefile.Read(in("marks.json"), new(any)))
-		return record.Mirror, m.explainCorruptRecord(err)
+		return record.Mirror, ExplainCorruptRecord(m, err)
 	}
 	if cluster.Embedded() {
 		const etcdDepth = 3 // as in member/wal/FILE
@@ -202,7 +202,7 @@ func checkBlobAccess(dir string) error {
 
 func (c checker) mirror(v Storage, m *Mirror, required bool) {
 	cluster := c.config.Cluster
-	c.fail(v.Pos, m.checkBlobSettings())
+	c.fail(v.Pos, CheckBlobSettings(m))
 	if c.needed(m.StateDir, func() error { return nil }) != nil { // it hangs, which has been reported
 		return
 	}
@@ -210,8 +210,8 @@ func (c checker) mirror(v Storage, m *Mirror, required bool) {
 		c := c.about(cmp.Or(c.topic.Subject, MemberName(v.Name, backend.Name)))
 		switch {
 		case cluster != nil && backend.Host != cluster.Self:
-		case m.dirToCreate(backend) != "":
-			c.key(c.fail, backend.Pos, "path", checkDir(m.dirToCreate(backend)))
+		case DirToCreate(m, backend) != "":
+			c.key(c.fail, backend.Pos, "path", checkDir(DirToCreate(m, backend)))
 		default:
 			firstStart := cluster == nil && !hasRecord(m.StateDir) // it needs all full backends
 			required := required && firstStart && backend.Role == storage.RoleFull
@@ -231,7 +231,7 @@ func (c checker) backups() {
 	if c.running && c.neverLeads() {
 		return
 	}
-	for name, m := range mirrors(c.config.Storages) {
+	for name, m := range Mirrors(c.config.Storages) {
 		for _, v := range m.Backups {
 			c.about(MemberName(name, v.Name)).backup(v)
 		}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )

@@ -103,8 +103,8 @@ func (c *Cluster) names() []string {
 	return all
 }
 
-// Listen listens on the cluster port of the local host.
-func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
+// ListenForHosts listens on the cluster port of the local host.
+func ListenForHosts(ctx context.Context, c *Cluster) (net.Listener, error) {
 	h, err := c.This()
 	if err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func (c *Cluster) listenAddress(self Host) Address {
 }
 
 // Election returns the leader lock in the configured etcd, without contacting etcd.
-func (c *Cluster) Election() (cluster.Election, error) {
+func Election(c *Cluster) (cluster.Election, error) {
 	opts := etcd.Options{Endpoints: c.Etcd.URLs, Cluster: c.Name, User: c.Etcd.User, Lease: c.Lease, Dial: c.Dial}
 	if c.Embedded() {
 		return c.embeddedElection(opts)
@@ -236,7 +236,7 @@ func (c *Cluster) detectHost(own []net.Addr) string {
 }
 
 // FetchStatus fetches the status of the named host through its cluster port. See [remote.FetchStatus].
-func (c *Cluster) FetchStatus(ctx context.Context, host string) ([]byte, error) {
+func FetchStatus(ctx context.Context, c *Cluster, host string) ([]byte, error) {
 	i := slices.IndexFunc(c.Hosts, func(h Host) bool { return h.Name == host })
 	if i < 0 {
 		return nil, fmt.Errorf("host %s is not in the configuration", quote(host))

@@ -7,11 +7,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // The test is not parallel: it briefly denies the process all new sockets, as RestrictAddressFamilies denies netlink.
 func TestHostDetectionReportsWhyItFailed(t *testing.T) {
-	c, err := loadHost(t, clusterText(), "")
+	c, err := configtest.LoadHost(t, configtest.ClusterText(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +35,7 @@ func TestHostDetectionReportsWhyItFailed(t *testing.T) {
 
 func TestPackagedUnitAllowsHostDetection(t *testing.T) {
 	t.Parallel()
-	unit, err := os.ReadFile("../packaging/debian/zeoraid.service")
+	unit, err := os.ReadFile("../../../../packaging/debian/zeoraid.service")
 	if err != nil {
 		t.Fatal(err)
 	}

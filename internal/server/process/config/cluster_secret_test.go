@@ -8,8 +8,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 const testSecret = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
@@ -21,7 +22,8 @@ func embeddedText(t *testing.T, secret string) string {
 	if err := os.WriteFile(path, []byte(secret), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return clusterText("  etcd http://10.0.0.1:2379 http://10.0.0.2:2379\n  etcd http://10.0.0.3:2379/\n", "  secret-file "+path+"\n",
+	return configtest.ClusterText("  etcd http://10.0.0.1:2379 http://10.0.0.2:2379\n  etcd http://10.0.0.3:2379/\n",
+		"  secret-file "+path+"\n",
 		"%HOSTS%", "<host three>\naddress 10.99.0.3:8200\nnever-lead true\n</host>")
 }
 
@@ -36,10 +38,10 @@ func TestSecretFileFaults(t *testing.T) {
 		"choose a lower one":                 edit("10.99.0.3:8200", "10.99.0.3:65534"),
 		"the embedded etcd needs no user":    edit("<host one>", "etcd-user u\netcd-password-file /dev/null\n<host one>"),
 		"secret-file already provides":       edit("<host one>", "<ssl>\n</ssl>\n<host one>"),
-		"requires secret-file in <cluster>":  clusterText("</zeo>", "client-certificates true\n</zeo>"),
+		"requires secret-file in <cluster>":  configtest.ClusterText("</zeo>", "client-certificates true\n</zeo>"),
 		"<ssl> in <zeo> already requires ce": edit("</zeo>", "client-certificates true\n<ssl>\n</ssl>\n</zeo>"),
 	} {
-		if _, err := loadHost(t, text, "one"); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := configtest.LoadHost(t, text, "one"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -49,7 +51,7 @@ func TestTwoEmbeddedHostsAreWarnedOf(t *testing.T) {
 	t.Parallel()
 	text := embeddedText(t, testSecret)
 	for text, want := range map[string]bool{text: false, strings.Replace(text, "<host three>\naddress 10.99.0.3:8200\nnever-lead true\n</host>", "", 1): true} {
-		c, err := loadHost(t, text, "one")
+		c, err := configtest.LoadHost(t, text, "one")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,7 +64,7 @@ func TestTwoEmbeddedHostsAreWarnedOf(t *testing.T) {
 func TestClusterPortRejectsOtherSecretsAndStores(t *testing.T) {
 	t.Parallel()
 	host := func(secret, store string) *config.Cluster {
-		c, err := loadHost(t, embeddedText(t, secret), "one")
+		c, err := configtest.LoadHost(t, embeddedText(t, secret), "one")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -71,7 +73,7 @@ func TestClusterPortRejectsOtherSecretsAndStores(t *testing.T) {
 	}
 	server := host(testSecret, "first")
 	server.Hosts[0].Address = config.Address{Host: "127.0.0.1"}
-	l, err := server.Listen(t.Context())
+	l, err := config.ListenForHosts(t.Context(), server)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +99,7 @@ func TestClusterPortRejectsOtherSecretsAndStores(t *testing.T) {
 		"other secret": {host(testSecret+"2", "first"), false},
 	} {
 		test.client.Hosts[0].Address = address
-		if _, err := test.client.FetchStatus(t.Context(), "one"); (err == nil) != test.accepted {
+		if _, err := config.FetchStatus(t.Context(), test.client, "one"); (err == nil) != test.accepted {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

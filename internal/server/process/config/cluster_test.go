@@ -10,68 +10,18 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
-
-// clusterFile is the configuration of two hosts. Tests insert text at %HOSTS%, %KEYS%, %MEMBER% and
-// %BESIDE%.
-const clusterFile = `%import gocept.zeoraid
-<zeo>
-  address 0.0.0.0:8100
-</zeo>
-<cluster main>
-  etcd http://10.0.0.1:2379 http://10.0.0.2:2379
-  etcd http://10.0.0.3:2379/
-%KEYS%
-  <host one>
-    address 10.99.0.1:8200
-  </host>
-  <host two>
-    address two.example:8200
-    zeo zeo.example:8100
-  </host>
-%HOSTS%
-</cluster>
-<raidstorage main>
-  <filestorage a>
-    host one
-    path /srv/zeo/Data.fs
-    blob-dir /srv/zeo/blobs
-  </filestorage>
-  <filestorage b>
-    host Two
-    path /srv/zeo/Data.fs
-    blob-dir /srv/zeo/blobs
-  </filestorage>
-%MEMBER%
-</raidstorage>
-%BESIDE%
-`
-
-func clusterText(replace ...string) string {
-	text := strings.NewReplacer(replace...).Replace(clusterFile)
-	return strings.NewReplacer("%KEYS%", "", "%HOSTS%", "", "%MEMBER%", "", "%BESIDE%", "").Replace(text)
-}
-
-// loadHost loads a configuration as the named host. With "", the host is not specified.
-func loadHost(t *testing.T, text, host string) (*config.Config, error) {
-	t.Helper()
-	file := filepath.Join(t.TempDir(), "zeo.conf")
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	opts := env(nil)
-	opts.Host = host
-	return config.Load(file, opts)
-}
 
 func TestOwnAddressOnlyLetsAReloadAddAHost(t *testing.T) {
 	t.Parallel()
 	load := func(hosts string) *config.Config {
-		text := clusterText("%KEYS%", "own-address-only true", "%HOSTS%", hosts, "%BESIDE%", "<admin>\naddress 0.0.0.0:8180\n</admin>",
+		text := configtest.ClusterText("%KEYS%", "own-address-only true", "%HOSTS%", hosts, "%BESIDE%",
+			"<admin>\naddress 0.0.0.0:8180\n</admin>",
 			"%MEMBER%", "state-dir /srv/state")
-		c, err := loadHost(t, text, "one")
+		c, err := configtest.LoadHost(t, text, "one")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,7 +43,7 @@ func TestOwnAddressOnlyLetsAReloadAddAHost(t *testing.T) {
 
 func TestClusterSectionIsParsed(t *testing.T) {
 	t.Parallel()
-	c, err := loadHost(t, clusterText(), "ONE")
+	c, err := configtest.LoadHost(t, configtest.ClusterText(), "ONE")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +76,7 @@ func TestAdvertisedAddressesOfHosts(t *testing.T) {
 		{"/run/zeoraid/control", "", ""},
 		{"admin.example:8180", "admin.example:8180", "admin.example:8180"},
 	} {
-		v, err := loadHost(t, clusterText("%BESIDE%", "<admin>\naddress "+c.admin+"\n</admin>"), "one")
+		v, err := configtest.LoadHost(t, configtest.ClusterText("%BESIDE%", "<admin>\naddress "+c.admin+"\n</admin>"), "one")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -151,7 +101,7 @@ func TestHostIsDetectedByItsAddress(t *testing.T) {
 		}
 	}
 	if address != "" { // otherwise this machine has no address that identifies it
-		c, err := loadHost(t, strings.Replace(clusterText(), "10.99.0.1:", net.JoinHostPort(address, ""), 1), "")
+		c, err := configtest.LoadHost(t, strings.Replace(configtest.ClusterText(), "10.99.0.1:", net.JoinHostPort(address, ""), 1), "")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -160,7 +110,7 @@ func TestHostIsDetectedByItsAddress(t *testing.T) {
 		}
 	}
 	for _, other := range []string{"10.99.0.1", "127.0.0.1"} { // another machine's address, and one that every machine has
-		c, err := loadHost(t, strings.Replace(clusterText(), "10.99.0.1", other, 1), "")
+		c, err := configtest.LoadHost(t, strings.Replace(configtest.ClusterText(), "10.99.0.1", other, 1), "")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -174,10 +124,10 @@ func TestHostIsDetectedByItsAddress(t *testing.T) {
 func TestHostNameFromTheEnvironment(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "zeo.conf")
-	if err := os.WriteFile(file, []byte(clusterText()), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(configtest.ClusterText()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c, err := config.Load(file, env(map[string]string{"HOST": "two"}))
+	c, err := config.Load(file, configtest.Env(map[string]string{"HOST": "two"}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -216,7 +166,7 @@ func TestClusterConfigurationErrorsSuggestAFix(t *testing.T) {
 		{"an address twice", []string{"two.example:8200", "10.99.0.1:8200"}, "one", "address: already used by host one"},
 		{"a name that is no word", []string{"<host one>", "<host o/ne>"}, "two", "the name of a <host> must consist of at most 64 letters, digits"},
 	} {
-		_, err := loadHost(t, clusterText(c.replace...), c.host)
+		_, err := configtest.LoadHost(t, configtest.ClusterText(c.replace...), c.host)
 		if err == nil || strings.Count(err.Error(), c.want) != 1 {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}
@@ -225,7 +175,8 @@ func TestClusterConfigurationErrorsSuggestAFix(t *testing.T) {
 
 func TestHostKeyRequiresAClusterSection(t *testing.T) {
 	t.Parallel()
-	_, err := loadHost(t, "<zeo>\naddress 1\n</zeo>\n<raidstorage>\n<mappingstorage a>\nhost one\n</mappingstorage>\n</raidstorage>\n", "")
+	_, err := configtest.LoadHost(t,
+		"<zeo>\naddress 1\n</zeo>\n<raidstorage>\n<mappingstorage a>\nhost one\n</mappingstorage>\n</raidstorage>\n", "")
 	if err == nil || !strings.HasSuffix(err.Error(), "zeo.conf:6: host: this key requires a <cluster> section") {
 		t.Error(err)
 	}
@@ -234,12 +185,12 @@ func TestHostKeyRequiresAClusterSection(t *testing.T) {
 // Without the leader lock, two hosts could serve a mirror at the same time.
 func TestClusterConfigurationCannotBeOpenedStandalone(t *testing.T) {
 	t.Parallel()
-	c, err := loadHost(t, clusterText(), "one")
+	c, err := configtest.LoadHost(t, configtest.ClusterText(), "one")
 	if err != nil {
 		t.Fatal(err)
 	}
 	const want = "only the leader can open the mirrors"
-	if says := openFails(t, c); !strings.Contains(says, want) {
+	if says := configtest.OpenFails(t, c); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 }
@@ -259,7 +210,7 @@ func TestElectionSettings(t *testing.T) {
 		"asynchronous, overridden": {"async", "priority 1", cluster.Host{Priority: 1}, [2]bool{}},
 	} {
 		role := []string{"host Two", "host Two\nrole " + test.role}
-		c, err := loadHost(t, clusterText(append(role, "<host two>", "<host two>\n"+test.keys)...), "one")
+		c, err := configtest.LoadHost(t, configtest.ClusterText(append(role, "<host two>", "<host two>\n"+test.keys)...), "one")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -277,7 +228,7 @@ func TestElectionSettings(t *testing.T) {
 			t.Errorf("%s: a read-only host one waits at its start: %t", name, waits)
 		}
 		// An older version cannot read the keys, and must be able to take over with a file that lacks them.
-		without, err := loadHost(t, clusterText(role...), "one")
+		without, err := configtest.LoadHost(t, configtest.ClusterText(role...), "one")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -295,11 +246,11 @@ func TestAHostListensElsewhereThanAtItsAdvertisedAddress(t *testing.T) {
 	}
 	_, port, _ := net.SplitHostPort(free.Addr().String())
 	free.Close()
-	cfg, err := loadHost(t, clusterText("%KEYS%", "listen 127.99.0.1", "10.99.0.1:8200", "10.99.0.1:"+port), "one")
+	cfg, err := configtest.LoadHost(t, configtest.ClusterText("%KEYS%", "listen 127.99.0.1", "10.99.0.1:8200", "10.99.0.1:"+port), "one")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := cfg.Cluster.Listen(t.Context())
+	l, err := config.ListenForHosts(t.Context(), cfg.Cluster)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -321,10 +272,10 @@ func TestCheckWarnsOfPortsThatAreOpenToTheNetwork(t *testing.T) {
 		"a user of etcd":      {[]string{"%KEYS%", "etcd-user me\netcd-password-file /missing"}, true, false},
 	} {
 		file := filepath.Join(t.TempDir(), "zeo.conf")
-		if err := os.WriteFile(file, []byte(clusterText(c.replace...)), 0o600); err != nil {
+		if err := os.WriteFile(file, []byte(configtest.ClusterText(c.replace...)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		opts := env(nil)
+		opts := configtest.Env(nil)
 		opts.Host = "one"
 		report, err := config.Check(file, opts)
 		if err != nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // Config is a server configuration, as returned by [Load] or [Default]. The caller may modify it before
-// calling [Config.Open].
+// calling running.Open.
 type Config struct {
 	// Path is the path that was passed to [Load]. It is empty for [Default].
 	Path     string
@@ -176,7 +176,7 @@ type LogFile struct {
 // Standard reports whether the log goes to standard output or standard error.
 func (f LogFile) Standard() bool { return f.Path == "STDOUT" || f.Path == "STDERR" }
 
-// Runner holds the process settings of a <runner> section. [Config.Open] ignores them; the program that
+// Runner holds the process settings of a <runner> section. running.Open ignores them; the program that
 // starts the server applies them.
 type Runner struct {
 	// User is the name or uid of the user to switch to when root starts the process. Otherwise that user
@@ -208,8 +208,8 @@ func (*MemStorage) kind()  {}
 func (*ZEOClient) kind()   {}
 func (*Mirror) kind()      {}
 
-// mirrors yields the mirrors among storages, with their names.
-func mirrors(storages []Storage) iter.Seq2[string, *Mirror] {
+// Mirrors yields the mirrors among storages, with their names.
+func Mirrors(storages []Storage) iter.Seq2[string, *Mirror] {
 	return func(yield func(string, *Mirror) bool) {
 		for _, v := range storages {
 			if m, ok := v.Kind.(*Mirror); ok && !yield(v.Name, m) {
@@ -229,4 +229,11 @@ func withMirrors(storages []Storage, change func(name string, m *Mirror)) []Stor
 		}
 	}
 	return all
+}
+
+// SyslogTarget is one <syslog> of the <eventlog>.
+type SyslogTarget struct {
+	Address  Address // a UDP address, or the path of a Unix socket such as /dev/log
+	Facility string  // in lower case, as "daemon"
+	Level    slog.Level
 }

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 func TestParseAddress(t *testing.T) {
@@ -97,7 +98,7 @@ func TestTheDefaultIsAMirrorOfTwoFiles(t *testing.T) {
 
 func TestValuesWithoutEffectAreWarnedOf(t *testing.T) {
 	t.Parallel()
-	c := load(t, `<zeo>
+	c := configtest.Load(t, `<zeo>
 address 8100
 monitor-address 8101
 </zeo>
@@ -134,7 +135,7 @@ monitor-address 8101
 	}
 	want := []int{3, 6, 7, 8, 9, 13, 14, 15, 16, 17, 18, 19, 20, 22, 23, 27}
 	if d := diff(lines, want); d != "" {
-		t.Errorf("warnings of other lines: %s\n%v", d, messages(c.Warnings))
+		t.Errorf("warnings of other lines: %s\n%v", d, configtest.Messages(c.Warnings))
 	}
 	if !c.Server.Msgpack {
 		t.Error("ZEO_MSGPACK has no effect")
@@ -146,7 +147,7 @@ monitor-address 8101
 
 func TestCatchUpCanBeTurnedOff(t *testing.T) {
 	t.Parallel()
-	c := load(t, "<zeo>\naddress 8100\n</zeo>\n<raidstorage 1>\n<mappingstorage a/>\ncatch-up-ratio Off\n</raidstorage>\n", nil)
+	c := configtest.Load(t, "<zeo>\naddress 8100\n</zeo>\n<raidstorage 1>\n<mappingstorage a/>\ncatch-up-ratio Off\n</raidstorage>\n", nil)
 	if m := c.Storages[0].Kind.(*config.Mirror); m.CatchUp != (raidstorage.CatchUp{Off: true}) {
 		t.Errorf("%+v", m.CatchUp)
 	}
@@ -155,7 +156,7 @@ func TestCatchUpCanBeTurnedOff(t *testing.T) {
 func loadFileStorage(t *testing.T, keys string) error {
 	t.Helper()
 	text := "<zeo>\naddress 127.0.0.1:1\n</zeo>\n<filestorage>\n" + keys + "\n</filestorage>\n"
-	_, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil))
+	_, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil))
 	return err
 }
 
@@ -173,7 +174,7 @@ func TestMistypedPathsDoNotStartAnEmptyDatabase(t *testing.T) {
 		"var/data.fs": "case-sensitive", "var/Data.fs (live)": "remove what follows",
 	} {
 		t.Run("", func(t *testing.T) {
-			t.Chdir(filepath.Dir(write(t, map[string]string{"var/Data.fs": ""})))
+			t.Chdir(filepath.Dir(configtest.Write(t, map[string]string{"var/Data.fs": ""})))
 			for _, keys := range []string{"path " + path, "path Other.fs\nblob-dir " + path} {
 				if err := loadFileStorage(t, keys); err == nil || !strings.Contains(err.Error(), advice) {
 					t.Errorf("%q: %v", keys, err)
@@ -199,7 +200,7 @@ func TestMistypedPathsDoNotStartAnEmptyDatabase(t *testing.T) {
 
 func TestUnusualPathsAreAccepted(t *testing.T) {
 	t.Parallel()
-	dir := filepath.Dir(write(t, map[string]string{"{{ site }} #1/Data.fs": ""}))
+	dir := filepath.Dir(configtest.Write(t, map[string]string{"{{ site }} #1/Data.fs": ""}))
 	for _, name := range []string{"{{ site }} #1/New.fs", "{{ site }} #1/Data.fs.2", "my site (2).fs", "o'brien.fs", "données-日本.fs", "a=b.fs", "2026-03-31T14:30.fs", "C#.fs"} {
 		if err := loadFileStorage(t, "path "+filepath.Join(dir, name)); err != nil {
 			t.Errorf("%q: %v", name, err)
@@ -213,7 +214,7 @@ func TestDurationsTakeUnits(t *testing.T) {
 		"300": 5 * time.Minute, "5m": 5 * time.Minute, "5 min": 5 * time.Minute, "2 Hours": 2 * time.Hour,
 		"1h30m": 90 * time.Minute, "1.5h": 90 * time.Minute, "1500ms": 1500 * time.Millisecond, "1d": 24 * time.Hour,
 	} {
-		cfg := load(t, fmt.Sprintf("<zeo>\naddress 127.0.0.1:1\ntransaction-timeout %s\ninvalidation-age %[1]s\n</zeo>\n"+
+		cfg := configtest.Load(t, fmt.Sprintf("<zeo>\naddress 127.0.0.1:1\ntransaction-timeout %s\ninvalidation-age %[1]s\n</zeo>\n"+
 			"<raidstorage>\nvote-timeout %[1]s\n<zeoclient a>\nserver 127.0.0.1:2\nwait-timeout %[1]s\n</zeoclient>\n</raidstorage>\n", text), nil)
 		mirror := cfg.Storages[0].Kind.(*config.Mirror)
 		got := [...]time.Duration{cfg.Server.TransactionTimeout, cfg.Server.InvalidationAge, mirror.Timeouts.Vote, mirror.Members[0].Kind.(*config.ZEOClient).WaitTimeout}
@@ -226,13 +227,14 @@ func TestDurationsTakeUnits(t *testing.T) {
 func TestCarriageReturnsEndLines(t *testing.T) {
 	t.Parallel()
 	const text = "# the site\r<zeo>\raddress 127.0.0.1:1\r</zeo>\r<mappingstorage/>\r"
-	load(t, text, nil)
-	load(t, text+"\n", nil) // an editor has added a final newline
+	configtest.Load(t, text, nil)
+	configtest.Load(t, text+"\n", nil) // an editor has added a final newline
 	for text, want := range map[string]string{
 		text + "colour red\r":                         `zeo.conf:6: unknown key "colour"`,
 		"<zeo>\raddress 1\r</zeo>\n<mappingstorage/>": "carriage return",
 	} {
-		if _, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil)); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}

@@ -2,15 +2,12 @@ package config
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"log/slog"
 	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Difference describes how a new configuration would change a running server, with one line of text per
@@ -55,7 +52,7 @@ func Diff(old, new *Config) Difference {
 		d.Fixed = append(d.Fixed, field+": changes require a restart")
 	}
 	for _, v := range old.Storages {
-		if i := indexOf(new.Storages, v.Name); i < 0 {
+		if i := IndexOf(new.Storages, v.Name); i < 0 {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: removing a storage requires a restart", v.Name))
 		} else {
 			d.compareStorage(v, new.Storages[i])
@@ -63,7 +60,7 @@ func Diff(old, new *Config) Difference {
 		}
 	}
 	for _, v := range new.Storages {
-		if indexOf(old.Storages, v.Name) < 0 {
+		if IndexOf(old.Storages, v.Name) < 0 {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: adding a storage requires a restart", v.Name))
 		}
 	}
@@ -114,15 +111,16 @@ func (d *Difference) compareExports(old, new Storage, agreed bool) {
 		return
 	}
 	for _, v := range to.Members {
-		i := indexOf(from.Members, v.Name)
-		other := i < 0 || identity(from.Members[i], "") != identity(v, "")
-		if v.Host != "" && (other && !agreed || !other && !sameStorage(from.Members[i], v)) {
+		i := IndexOf(from.Members, v.Name)
+		other := i < 0 || BackendIdentity(from.Members[i], "") != BackendIdentity(v, "")
+		if v.Host != "" && (other && !agreed || !other && !SameStorage(from.Members[i], v)) {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("backend %s: the change requires a restart of host %s", v.Name, v.Host))
 		}
 	}
 }
 
-func indexOf(all []Storage, name string) int {
+// IndexOf returns the index of the named storage, or -1.
+func IndexOf(all []Storage, name string) int {
 	return slices.IndexFunc(all, func(v Storage) bool { return v.Name == name })
 }
 
@@ -131,7 +129,7 @@ func (d *Difference) compareStorage(old, new Storage) {
 	from, ok := old.Kind.(*Mirror)
 	to, both := new.Kind.(*Mirror)
 	if !ok || !both {
-		if !sameStorage(old, new) {
+		if !SameStorage(old, new) {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: only a <raidstorage> can change while it is served", new.Name))
 		}
 		return
@@ -152,7 +150,7 @@ func (d *Difference) compareStorage(old, new Storage) {
 // differsInPackGC reports whether m has the backend v, but with the other value of pack-gc.
 func (m *Mirror) differsInPackGC(v Storage) bool {
 	return slices.ContainsFunc(m.Members, func(old Storage) bool {
-		return old.Name == v.Name && location(old) == location(v) && collectsGarbage(old) != collectsGarbage(v)
+		return old.Name == v.Name && Location(old) == Location(v) && CollectsGarbage(old) != CollectsGarbage(v)
 	})
 }
 
@@ -190,10 +188,10 @@ func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []
 }
 
 // outgrowsOpenBackends reports whether a timeout exceeds the limit that a backend got when it was opened
-// or exported: see clientOptions and withReadTimeout.
+// or exported: see [CallTimeout], and withReadTimeout in package running.
 func (m *Mirror) outgrowsOpenBackends(from *Mirror) bool {
-	calls := m.clientOptions("", nil).CallTimeout > from.clientOptions("", nil).CallTimeout
-	reads := cmp.Or(m.Timeouts.Read, defaultReadTimeout) > cmp.Or(from.Timeouts.Read, defaultReadTimeout)
+	calls := CallTimeout(m) > CallTimeout(from)
+	reads := cmp.Or(m.Timeouts.Read, DefaultReadTimeout) > cmp.Or(from.Timeouts.Read, DefaultReadTimeout)
 	return slices.ContainsFunc(from.Members, func(v Storage) bool {
 		_, isClient := v.Kind.(*ZEOClient)
 		return isClient && calls || v.Host != "" && (calls || reads)
@@ -205,16 +203,16 @@ func sectionChanges(from, to *Mirror) []string {
 	all := backupChanges(from.Backups, to.Backups)
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	for _, v := range to.Members {
-		i := indexOf(from.Members, v.Name)
+		i := IndexOf(from.Members, v.Name)
 		if i < 0 {
-			add("add backend %s: %s", v.Name, describe(v))
+			add("add backend %s: %s", v.Name, Describe(v))
 			continue
 		}
 		was := from.Members[i]
-		if same := sameStorage(was, v); !same && describe(v) == describe(was) {
-			add("replace backend %s: %s, with other settings", v.Name, describe(v))
+		if same := SameStorage(was, v); !same && Describe(v) == Describe(was) {
+			add("replace backend %s: %s, with other settings", v.Name, Describe(v))
 		} else if !same {
-			add("replace backend %s: %s instead of %s", v.Name, describe(v), describe(was))
+			add("replace backend %s: %s instead of %s", v.Name, Describe(v), Describe(was))
 		}
 		if was.Role != v.Role {
 			add("role of backend %s: %v instead of %v", v.Name, v.Role, was.Role)
@@ -224,8 +222,8 @@ func sectionChanges(from, to *Mirror) []string {
 		}
 	}
 	for _, v := range from.Members {
-		if indexOf(to.Members, v.Name) < 0 {
-			add("remove backend %s: %s", v.Name, describe(v))
+		if IndexOf(to.Members, v.Name) < 0 {
+			add("remove backend %s: %s", v.Name, Describe(v))
 		}
 	}
 	return all
@@ -241,9 +239,9 @@ func formatThreshold(bytes int64) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// sameStorage reports whether two storages have the same settings. It ignores their positions in
+// SameStorage reports whether two storages have the same settings. It ignores their positions in
 // the file, their roles and bandwidths, the spelling of paths, and Force.
-func sameStorage(a, b Storage) bool {
+func SameStorage(a, b Storage) bool {
 	if len(otherFields(a, b)) > 0 {
 		return false
 	}
@@ -278,100 +276,4 @@ func absoluteOrEmpty(path string) string {
 		return ""
 	}
 	return absolute(path)
-}
-
-// Reload applies the configuration new to the mirrors of o. old is the configuration that they currently
-// use. Either all changes are applied or none is. If dryRun is set, Reload only checks them. It always
-// returns the difference.
-//
-// Reload returns a [*storage.InvalidError] that lists the changes that cannot be applied to a running
-// server. Other errors come from [raidstorage.Mirror.Change], which does not wait for a running pack,
-// resync or verification.
-func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logger, dryRun bool) (Difference, error) {
-	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
-	d := Diff(old, new)
-	if len(d.Fixed) > 0 {
-		return d, &storage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}
-	}
-	err := new.checkSites()
-	if err == nil && d.Mirror != "" {
-		err = o.reloadMirror(ctx, d.Mirror, old, new, logger.With("storage", d.Mirror), dryRun)
-	}
-	if err == nil && !dryRun && o.siblings != nil {
-		o.siblings.Declare(new.SiteMap())
-	}
-	if err == nil && !dryRun && o.term != nil {
-		o.backends.setHosts(new.Cluster.Hosts)
-	}
-	return d, err
-}
-
-func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config, logger *slog.Logger, dryRun bool) error {
-	m := o.Mirrors[name]
-	from, isMirror := old.Storages[indexOf(old.Storages, name)].Kind.(*Mirror)
-	to, both := new.Storages[indexOf(new.Storages, name)].Kind.(*Mirror)
-	if m == nil || !isMirror || !both {
-		return &storage.InvalidError{Op: "reload", Reason: "mirror " + name + " was not opened"}
-	}
-	var cfg raidstorage.Config
-	var err error
-	if o.term != nil {
-		cfg, err = new.termBackends(o, to, name, logger)
-	} else {
-		cfg, err = to.config(name, logger)
-	}
-	if err != nil {
-		return err
-	}
-	c := to.change(from, cfg)
-	if err := new.checkBackupLinks(); err != nil {
-		return err
-	}
-	if err := to.PackSchedule.Validate(); err != nil {
-		return err
-	}
-	backups, err := to.backupJobs()
-	if err != nil {
-		return err
-	}
-	if _, err := m.Plan(c); err != nil || dryRun {
-		return to.explainRefusal(err, name, m, from, c)
-	}
-	if err := m.Change(ctx, c); err != nil {
-		return err
-	}
-	if o.term == nil { // a host notes the backends that it exports, which change only by a restart
-		new.noteServerDir(logger)
-	}
-	o.spools[name].configure(new, name)
-	o.Monitors[name].SetLeastFree(to.LeastFree)
-	o.Monitors[name].SetProgram(to.OnEvent)
-	o.backups[name].Replace(backups)
-	o.siblingsOf(new.Storages[indexOf(new.Storages, name)])
-	return o.Schedulers[name].Set(to.PackSchedule)
-}
-
-// change returns the change that turns the mirror from into m, whose configuration is cfg.
-func (m *Mirror) change(from *Mirror, cfg raidstorage.Config) raidstorage.Change {
-	c := raidstorage.Change{Backends: cfg.Backends, WriteQuorum: cfg.WriteQuorum, StartQuorum: cfg.StartQuorum,
-		CountStale: m.countsStale(), ReadPolicy: cfg.ReadPolicy, Timeouts: cfg.Timeouts, NoWait: true}
-	// These resources stay in use until the backends of both configurations have been replaced.
-	var used []string
-	for _, v := range from.Members {
-		if indexOf(m.Members, v.Name) >= 0 {
-			used = append(used, exclusiveResources(v)...)
-		}
-	}
-	for i, v := range m.Members {
-		k := indexOf(from.Members, v.Name)
-		switch {
-		case k < 0:
-		case sameStorage(from.Members[k], v):
-			c.Backends[i].Open = nil // keep the open storage
-		case v.Host != "", // a host exports one storage under each name
-			slices.ContainsFunc(exclusiveResources(v), func(place string) bool { return slices.Contains(used, place) }):
-			c.InPlace = append(c.InPlace, v.Name)
-		}
-	}
-	return c
 }

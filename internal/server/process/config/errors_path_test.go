@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 func TestErrorsShowLongPathsInFull(t *testing.T) {

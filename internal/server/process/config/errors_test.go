@@ -9,7 +9,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // These templates insert a faulty text in line 3, within <zeo>, or at the end, from line 6.
@@ -249,12 +250,12 @@ func TestErrorsIncludeTheirPosition(t *testing.T) {
 	for _, c := range faultCases() {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			_, err := config.Load(write(t, map[string]string{"zeo.conf": c.file()}), env(nil))
+			_, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": c.file()}), configtest.Env(nil))
 			all, ok := errors.AsType[*config.Error](err)
 			if !ok {
 				t.Fatalf("Load: %v", err)
 			}
-			if d := cmp.Diff(messages(all.Faults), c.want); d != "" {
+			if d := cmp.Diff(configtest.Messages(all.Faults), c.want); d != "" {
 				t.Error(d)
 			}
 		})
@@ -263,7 +264,7 @@ func TestErrorsIncludeTheirPosition(t *testing.T) {
 
 func TestManyFaultsAreCounted(t *testing.T) {
 	t.Parallel()
-	_, err := config.Load(write(t, map[string]string{"zeo.conf": strings.Repeat("(\n", 1000)}), env(nil))
+	_, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": strings.Repeat("(\n", 1000)}), configtest.Env(nil))
 	all, ok := errors.AsType[*config.Error](err)
 	if !ok || len(all.Faults) != 101 || all.Faults[100].String() != "902 more errors" {
 		t.Errorf("Load: %v", err)
@@ -273,11 +274,11 @@ func TestManyFaultsAreCounted(t *testing.T) {
 func TestMissingFileIsReported(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "zeo.conf")
-	_, err := config.Load(path, env(nil))
+	_, err := config.Load(path, configtest.Env(nil))
 	if !errors.Is(err, fs.ErrNotExist) || err.Error() != path+": no such file or directory" {
 		t.Errorf("Load: %v", err)
 	}
-	if _, err := config.Load(filepath.Dir(path), env(nil)); err == nil {
+	if _, err := config.Load(filepath.Dir(path), configtest.Env(nil)); err == nil {
 		t.Error("a directory was read")
 	}
 }
@@ -301,10 +302,10 @@ func TestBackendMustNotDuplicateAnotherOrTheServer(t *testing.T) {
 			`zeo.conf:4: server: "127.0.0.1:8100" is this server's own address in <zeo>; specify the server that has the storage`},
 	} {
 		text = "<zeo>\naddress 8100\n</zeo>\n" + text
-		_, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil))
+		_, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil))
 		var got []string
 		if all, ok := errors.AsType[*config.Error](err); ok {
-			got = messages(all.Faults)
+			got = configtest.Messages(all.Faults)
 		}
 		if d := diff(got, want); d != "" {
 			t.Errorf("%s%s", text, d)

@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/etcd"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 func TestHostFollowsAChangeOfItsEtcdPassword(t *testing.T) {
@@ -36,7 +36,7 @@ func TestHostFollowsAChangeOfItsEtcdPassword(t *testing.T) {
 	dir := t.TempDir()
 	path := saveSecret(t, dir, "password", "first\n")
 	cluster := config.Cluster{Name: "main", Etcd: config.Etcd{URLs: []string{server.URL}, User: "me", PasswordFile: path}}
-	election, err := cluster.Election()
+	election, err := config.Election(&cluster)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 )
 
@@ -29,8 +30,8 @@ func FuzzLoad(f *testing.F) {
 	}
 	f.Add("%define a x\n%include part.conf\n<zeo>\naddress $a:1\n</zeo>\n", "<mappingstorage $(HOME)/>\n%include part.conf")
 	f.Fuzz(func(t *testing.T, text, part string) {
-		path := write(t, map[string]string{"zeo.conf": text, "part.conf": part})
-		c, err := config.Load(path, env(map[string]string{"ZEO_PORT": "1", "HOME": filepath.Dir(path)}))
+		path := configtest.Write(t, map[string]string{"zeo.conf": text, "part.conf": part})
+		c, err := config.Load(path, configtest.Env(map[string]string{"ZEO_PORT": "1", "HOME": filepath.Dir(path)}))
 		if err == nil {
 			if len(c.Server.Addresses) == 0 || len(c.Storages) == 0 {
 				t.Errorf("accepted without an address or a storage: %+v", c)

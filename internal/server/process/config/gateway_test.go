@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
@@ -39,7 +39,7 @@ func TestStandbyNamesItsCurrentStoreInEachDial(t *testing.T) {
 	})
 	var store string
 	c := &config.Cluster{SecretFile: "secret", Secrets: []string{rand.Text()}, Store: func() string { return store }}
-	dialTLS := c.DialTLS()
+	dialTLS := config.DialTLS(c)
 	for _, store = range stores {
 		secure, err := dialTLS()
 		if err == nil {

@@ -131,7 +131,7 @@ func (g *generator) assignDirs() error {
 	return nil
 }
 
-// findNeighbors notes the [exclusiveResources] of the mirrors in the other configuration files of the directory,
+// findNeighbors notes the [ExclusiveResources] of the mirrors in the other configuration files of the directory,
 // and the addresses of their servers. Until those have started, nothing else shows what is taken.
 func (g *generator) findNeighbors() {
 	g.neighbors = make(map[string]string)
@@ -151,7 +151,7 @@ func (g *generator) findNeighbors() {
 		}
 		for _, v := range c.Storages {
 			if _, isMirror := v.Kind.(*Mirror); isMirror {
-				for _, resource := range exclusiveResources(v) {
+				for _, resource := range ExclusiveResources(v) {
 					g.neighbors[resource] = path
 				}
 			}
@@ -323,7 +323,7 @@ func (m *Mirror) fileSettings() FileStorage {
 			f = *own
 		}
 	}
-	f.PackGC = !slices.ContainsFunc(m.Members, func(v Storage) bool { return !collectsGarbage(v) })
+	f.PackGC = !slices.ContainsFunc(m.Members, func(v Storage) bool { return !CollectsGarbage(v) })
 	f.PackGCSet = m.PackGCSet
 	return f
 }

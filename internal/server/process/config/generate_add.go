@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
@@ -20,7 +19,7 @@ import (
 // editor adds one section to a valid configuration.
 type editor struct {
 	generator
-	opening.Edit
+	Edit
 	config *Config
 	root   *node
 	lines  []string // of the main file, with their ends
@@ -29,19 +28,19 @@ type editor struct {
 
 // Add returns the edit that adds a to text, which is the file at path, and the configuration that results.
 // If the edit has an obstacle, that configuration may be the unchanged one. Add writes nothing.
-func (privateAPI) Add(path, text, host string, a opening.Addition) (opening.Edit, *Config, error) {
+func Add(path, text, host string, a Addition) (Edit, *Config, error) {
 	l := newLoader(Options{Host: host}).withText(text)
 	b, root, err := l.loadFile(path)
 	if err != nil {
-		return opening.Edit{}, nil, err
+		return Edit{}, nil, err
 	}
 	if len(l.faults.all) > 0 {
-		return opening.Edit{}, nil, &Error{Faults: l.faults.sorted()}
+		return Edit{}, nil, &Error{Faults: l.faults.sorted()}
 	}
-	e := &editor{Edit: opening.Edit{Addition: a}, config: b.config, root: root}
+	e := &editor{Edit: Edit{Addition: a}, config: b.config, root: root}
 	e.lines, e.eol = splitLines(text)
 	if err := e.compose(); err != nil {
-		return opening.Edit{}, nil, err
+		return Edit{}, nil, err
 	}
 	if l.files > 1 {
 		e.Obstacle = "it has an %include"
@@ -58,7 +57,7 @@ func (privateAPI) Add(path, text, host string, a opening.Addition) (opening.Edit
 }
 
 // CheckText is [Check] for text, as if it were the file at path.
-func (privateAPI) CheckText(path, text, host string) (*Report, error) {
+func CheckText(path, text, host string) (*Report, error) {
 	return newLoader(Options{Host: host}).withText(text).check(path, nil)
 }
 
@@ -106,7 +105,7 @@ func (e *editor) insert(after, sibling Pos) {
 		text.WriteString(line)
 	}
 	e.text.Reset()
-	e.Insertions = append(e.Insertions, opening.Insertion{File: after.File, After: after.Line, Text: text.String()})
+	e.Insertions = append(e.Insertions, Insertion{File: after.File, After: after.Line, Text: text.String()})
 }
 
 // appendTo inserts the text that has been written after the last section in n.
@@ -137,9 +136,9 @@ func (e *editor) compose() error {
 	switch {
 	case n.typ != "raidstorage":
 		return fmt.Errorf("mirror %s is inside <%s>; add the section by hand", v.Name, n.typ)
-	case e.Kind == opening.AddDatabase:
+	case e.Kind == AddDatabase:
 		e.fail(e.addDatabase(m, n))
-	case e.Kind == opening.AddBackend:
+	case e.Kind == AddBackend:
 		e.Mirror = v.Name
 		e.fail(e.addBackend(m, n))
 	default:
@@ -153,14 +152,14 @@ func (e *editor) compose() error {
 func (e *editor) target() (Storage, error) {
 	var found []Storage
 	var names []string
-	for name, m := range mirrors(e.config.Storages) {
+	for name, m := range Mirrors(e.config.Storages) {
 		names = append(names, name)
 		matches := e.Mirror == "" || e.Mirror == name
-		if e.Kind == opening.AddDatabase {
+		if e.Kind == AddDatabase {
 			matches = m.StateDir == e.config.HostStateDir()
 		}
 		if matches {
-			found = append(found, e.config.Storages[indexOf(e.config.Storages, name)])
+			found = append(found, e.config.Storages[IndexOf(e.config.Storages, name)])
 		}
 	}
 	switch {
@@ -195,7 +194,7 @@ func (e *editor) addBackend(m *Mirror, mirror *node) error {
 		e.Name = backendName(len(m.Members), mirror.hasSection)
 	}
 	isConfigured := slices.ContainsFunc(m.Members, func(v Storage) bool {
-		return v.Host == e.Host && slices.Contains(exclusiveResources(v), "file "+f.Path)
+		return v.Host == e.Host && slices.Contains(ExclusiveResources(v), "file "+f.Path)
 	})
 	if isConfigured {
 		return fmt.Errorf("%s is already a backend of mirror %s", quote(f.Path), e.Mirror)
@@ -227,7 +226,7 @@ func hasTransactions(path string) bool {
 
 // addDatabase writes a mirror, whose state directory is next to that of the mirror like.
 func (e *editor) addDatabase(like *Mirror, likeSection *node) error {
-	if indexOf(e.config.Storages, e.Mirror) >= 0 {
+	if IndexOf(e.config.Storages, e.Mirror) >= 0 {
 		return fmt.Errorf("%s already has a storage %s", quote(e.config.Path), e.Mirror)
 	}
 	dirs, hosts, err := e.placeBackends()

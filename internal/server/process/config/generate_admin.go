@@ -69,7 +69,7 @@ func (a Address) conflictsWith(b Address) bool {
 func (g *generator) runsBeside(c *Config) bool {
 	var resources []string
 	for _, v := range c.Storages {
-		resources = append(resources, exclusiveResources(v)...)
+		resources = append(resources, ExclusiveResources(v)...)
 	}
 	if slices.ContainsFunc(g.dataFiles(), func(path string) bool { return slices.Contains(resources, "file "+path) }) {
 		return false

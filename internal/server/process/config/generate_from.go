@@ -102,7 +102,7 @@ func (g *generator) moveMirror(n *node, name string, m *Mirror) {
 	g.open("raidstorage", name)
 	g.comment("The state of the existing mirror. The other hosts create this directory.")
 	g.key("state-dir", absolute(m.StateDir))
-	full := countFull(m.Members)
+	full := CountFull(m.Members)
 	if m.WriteQuorum == 0 && limits.DefaultWriteQuorum(full+len(g.Dirs)) > full {
 		g.lowerQuorum()
 	}

@@ -1,25 +1,15 @@
 package config
 
 import (
-	"cmp"
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/hosts/remote"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
-	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // Here returns the storages on this machine. In a [Cluster], each returned mirror contains only the
@@ -28,11 +18,11 @@ func (c *Config) Here() []Storage {
 	if c.Cluster == nil {
 		return c.Storages
 	}
-	return withMirrors(c.Storages, func(_ string, m *Mirror) { *m = *m.here(c.Cluster.Self) })
+	return withMirrors(c.Storages, func(_ string, m *Mirror) { *m = *OnHost(m, c.Cluster.Self) })
 }
 
-// here returns m without the backends of other hosts than the named one.
-func (m *Mirror) here(host string) *Mirror {
+// OnHost returns m without the backends of other hosts than the named one.
+func OnHost(m *Mirror, host string) *Mirror {
 	here := *m
 	here.Members = slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool { return v.Host != "" && v.Host != host })
 	return &here
@@ -53,7 +43,7 @@ func (c *Config) Trusts() bool { return len(c.Trusted()) > 0 }
 // without duplicates.
 func (c *Config) Trusted() []string {
 	var names []string
-	for mirror, m := range mirrors(c.Storages) {
+	for mirror, m := range Mirrors(c.Storages) {
 		for _, name := range m.Force {
 			names = append(names, MemberName(mirror, name))
 		}
@@ -69,11 +59,11 @@ func MemberName(mirror, backend string) string { return mirror + "/" + backend }
 // another host takes over only if it has the same digest, at least with both files' mirrors sorted by name.
 func (c *Config) Digest() string {
 	sum := sha256.New()
-	for name, m := range mirrors(c.Storages) {
+	for name, m := range Mirrors(c.Storages) {
 		fmt.Fprintf(sum, "mirror %q %d %d\n", name, m.WriteQuorum, m.StartQuorum)
 		var backends []string
 		for _, b := range m.Members {
-			backends = append(backends, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, identity(b, "")))
+			backends = append(backends, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, BackendIdentity(b, "")))
 		}
 		slices.Sort(backends) // their order does not matter
 		fmt.Fprint(sum, strings.Join(backends, ""))
@@ -81,97 +71,8 @@ func (c *Config) Digest() string {
 	return hex.EncodeToString(sum.Sum(nil)[:8])
 }
 
-// Export returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
-// opened until a leader requests it. They share the disks of the server that ctx belongs to. The caller must
-// close them.
-func (c *Config) Export(ctx context.Context, logger *slog.Logger) (map[string]*remote.Exporter, error) {
-	return privateAPI{}.Export(ctx, c, c.storageNames(), logger)
-}
-
-// Export is [Config.Export] for the named mirrors.
-func (privateAPI) Export(ctx context.Context, c *Config, names []string, logger *slog.Logger) (map[string]*remote.Exporter, error) {
-	if err := c.checkBackupLinks(); err != nil {
-		return nil, err
-	}
-	all, disks := make(map[string]*remote.Exporter), cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
-	for name, m := range mirrors(c.Here()) {
-		if !slices.Contains(names, name) {
-			continue
-		}
-		if err := m.checkBlobSettings(); err != nil {
-			return nil, err
-		}
-		if err := m.makeStateDir(); err != nil {
-			return nil, fmt.Errorf("state-dir: %w", err)
-		}
-		records := recordcache.New(m.CacheBytes) // it stays warm when the leader changes
-		for i, b := range m.Members {
-			if err := m.createBackendDir(b); err != nil {
-				return nil, err
-			}
-			logger := backendLogger(logger.With("storage", name), b)
-			open, err := opener(b, m, logger, m.ownTempDirs())
-			if err != nil {
-				return nil, err
-			}
-			open = withReadTimeout(open, cmp.Or(m.Timeouts.Read, defaultReadTimeout))
-			open = withShared(open, records, disks)
-			owner, dirs := b, tempDirs(b)
-			if i == 0 { // one backend also cleans the mirror's own directories
-				owner, dirs = Storage{Kind: m}, append(dirs, m.ownTempDirs()...)
-			}
-			left := findLeftovers(owner, dirs)
-			_ = left.Close() // see LockTempDirs
-			exporter := remote.NewExporter(withCleanup(open, left, logger))
-			exporter.TempDirs = append(tempDirs(b), m.ownTempDirs()...)
-			all[MemberName(name, b.Name)] = exporter
-		}
-	}
-	c.noteServerDir(logger)
-	return all, nil
-}
-
-// defaultReadTimeout is the default of raidstorage.Timeouts.Read.
-const defaultReadTimeout = 10 * time.Second
-
-// withReadTimeout wraps open so that the storage fails reads from a hung disk, as it does when a mirror
-// opens it directly.
-func withReadTimeout(open func(context.Context) (storage.Storage, error), timeout time.Duration) func(context.Context) (storage.Storage, error) {
-	return func(ctx context.Context) (storage.Storage, error) {
-		return open(openargs.With(ctx, func(a *openargs.Args) { a.ReadTimeout = func() time.Duration { return timeout } }))
-	}
-}
-
-// withShared wraps open so that the storage uses records and disks, as it uses those of a mirror that opens it directly.
-func withShared(open openFunc, records *recordcache.Cache, disks *turns.Disks) openFunc {
-	return func(ctx context.Context) (storage.Storage, error) {
-		return open(openargs.With(ctx, func(a *openargs.Args) { a.Cache, a.Disks = records, disks }))
-	}
-}
-
-// withCleanup wraps open so that its first success removes the temporary files that a killed server
-// has left. Only then is it certain that no other process uses the storage.
-func withCleanup(open openFunc, left leftovers, logger *slog.Logger) openFunc {
-	var once sync.Once
-	return func(ctx context.Context) (storage.Storage, error) {
-		s, err := open(ctx)
-		if err == nil {
-			once.Do(func() { left.remove(logger) })
-		}
-		return s, err
-	}
-}
-
-// PortConfig returns the configuration of the cluster port that exports this host's backends.
-func (c *Config) PortConfig(exporters map[string]*remote.Exporter, logger *slog.Logger) remote.ServerConfig {
-	return remote.ServerConfig{
-		Exporter: func(backend string) *remote.Exporter { return exporters[backend] },
-		ZEO: zeoserver.Config{
-			MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes,
-			AllowPython2: true, Logger: logger,
-		},
-	}
-}
+// DefaultReadTimeout is the default of raidstorage.Timeouts.Read.
+const DefaultReadTimeout = 10 * time.Second
 
 // startDelay is how long a host that starts waits for preferred hosts to announce themselves.
 const startDelay = 3 * time.Second
@@ -202,38 +103,21 @@ func (c *Config) StartDelay(h Host) time.Duration {
 	return 0
 }
 
-// DiskProbe returns a function that checks whether this host can write the temporary files that a
-// leader needs: uploads from clients, and blobs on their way to and from other hosts. A disk that hangs
-// fails the check after a few seconds. The function is not safe for concurrent use.
-func (c *Config) DiskProbe() func() error {
-	var sets [][]string
-	for _, v := range c.Here() {
-		if m, ok := v.Kind.(*Mirror); ok {
-			sets = append(sets, tempDirs(v), m.ownTempDirs())
-		}
-	}
-	var disks tempdir.Disks
-	var err error
-	return func() error {
-		failing := err != nil
-		for _, dirs := range sets {
-			if err = disks.Probe(dirs, failing); err != nil {
-				break
-			}
-		}
-		return err
-	}
-}
+// DefaultCallTimeout is the largest default in raidstorage.Timeouts, apart from Pack.
+const DefaultCallTimeout = 30 * time.Second
 
-// defaultCallTimeout is the largest default in raidstorage.Timeouts, apart from Pack.
-const defaultCallTimeout = 30 * time.Second
+// CallTimeout returns the call timeout of the ZEO clients that are backends of m. It is at least as long as the
+// mirror's timeouts; otherwise a client would fail a backend before the configured time.
+func CallTimeout(m *Mirror) time.Duration {
+	return max(DefaultCallTimeout, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read)
+}
 
 // TakeOverPatience returns the takeover timeout for [cluster.Config.Patience]. A start may wait twice for
 // absent backends, and each time first for a hung one, so the timeout grows with the longest configured
 // backend timeout.
 func (c *Config) TakeOverPatience() time.Duration {
-	longest := defaultCallTimeout
-	for _, m := range mirrors(c.Storages) {
+	longest := DefaultCallTimeout
+	for _, m := range Mirrors(c.Storages) {
 		longest = max(longest, m.Timeouts.Open, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read)
 	}
 	return time.Minute + 4*longest

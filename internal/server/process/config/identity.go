@@ -8,13 +8,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
-// identity returns storage.Backend.Identity, which distinguishes a backend's storage from
+// BackendIdentity returns storage.Backend.Identity, which distinguishes a backend's storage from
 // another one of the same name. Paths are relative to the state directory, so that a database can
 // be moved or restored together with its state.
 //
 // In a cluster, where each host has its own state directory, the identity has the absolute paths
 // and the host name.
-func identity(v Storage, stateDir string) string {
+func BackendIdentity(v Storage, stateDir string) string {
 	if v.Host != "" {
 		return describeWith(v, filepath.Clean) + " on host " + v.Host
 	}
@@ -27,30 +27,30 @@ func identity(v Storage, stateDir string) string {
 	})
 }
 
-// location returns storage.Backend.Place.
-func location(v Storage) string {
+// Location returns storage.Backend.Place.
+func Location(v Storage) string {
 	if v.Host != "" {
 		host := v.Host
 		v.Host = ""
-		return location(v) + present.OnHost(host)
+		return Location(v) + present.OnHost(host)
 	}
 	switch k := v.Kind.(type) {
 	case *FileStorage:
 		return absolute(k.Path)
 	case *ZEOClient:
-		text := strings.Join(k.addresses(), ", ")
+		text := strings.Join(ServerAddresses(k), ", ")
 		if k.Storage != "1" { // omit the default name
 			text += " storage " + k.Storage
 		}
 		return text
 	}
-	return describe(v)
+	return Describe(v)
 }
 
-// describe returns a description of a storage for messages.
-func describe(v Storage) string {
+// Describe returns a description of a storage for messages.
+func Describe(v Storage) string {
 	if v.Host != "" {
-		return identity(v, "")
+		return BackendIdentity(v, "")
 	}
 	return describeWith(v, absolute)
 }
@@ -64,16 +64,16 @@ func describeWith(v Storage, show func(path string) string) string {
 		}
 		return text
 	case *ZEOClient:
-		return fmt.Sprintf("storage %s at %s", k.Storage, strings.Join(k.addresses(), ", "))
+		return fmt.Sprintf("storage %s at %s", k.Storage, strings.Join(ServerAddresses(k), ", "))
 	case *Mirror:
 		return "mirror with its state in " + show(k.StateDir)
 	}
 	return "in memory"
 }
 
-// exclusiveResources returns what a storage needs for itself. Two storages that share a resource
+// ExclusiveResources returns what a storage needs for itself. Two storages that share a resource
 // are the same, or cannot be open at the same time.
-func exclusiveResources(v Storage) []string {
+func ExclusiveResources(v Storage) []string {
 	var all []string
 	switch k := v.Kind.(type) {
 	case *FileStorage:
@@ -88,8 +88,16 @@ func exclusiveResources(v Storage) []string {
 	case *Mirror:
 		all = append(all, "state "+absolute(k.StateDir))
 		for _, m := range k.Members {
-			all = append(all, exclusiveResources(m)...)
+			all = append(all, ExclusiveResources(m)...)
 		}
+	}
+	return all
+}
+
+// ServerAddresses returns the addresses of the servers of z, as text.
+func ServerAddresses(z *ZEOClient) (all []string) {
+	for _, a := range z.Servers {
+		all = append(all, a.String())
 	}
 	return all
 }

@@ -20,7 +20,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
@@ -133,7 +134,7 @@ func addresses(all []config.Address) []any {
 
 func TestZEOReadsTheSameOfTheRealFiles(t *testing.T) {
 	t.Parallel()
-	root := makeDirs(t, "app/var", "app/bin", "data/filestorage", "data/log",
+	root := configtest.MakeDirs(t, "app/var", "app/bin", "data/filestorage", "data/log",
 		"var/filestorage", "var/log", "parts/zeoserver/bin")
 	vars := map[string]string{
 		"ROOT": root, "BUILDOUT": root, "ZEO_PORT": "8101", "ZEO_READ_ONLY": "false",
@@ -142,7 +143,7 @@ func TestZEOReadsTheSameOfTheRealFiles(t *testing.T) {
 	paths := []string{"testdata/container.conf", "testdata/recipe.conf"}
 	all, reasons := zeoLoad(t, paths, vars)
 	for i, path := range paths {
-		c, err := config.Load(path, env(vars))
+		c, err := config.Load(path, configtest.Env(vars))
 		if err != nil {
 			t.Errorf("%v", err)
 		} else if d := cmp.Diff(view(t, c), all[i]); d != "" {
@@ -156,7 +157,7 @@ func TestZEORefusesWhatWeRefuse(t *testing.T) {
 	cases := faultCases()
 	var paths []string
 	for _, c := range cases {
-		paths = append(paths, write(t, map[string]string{"zeo.conf": c.file()}))
+		paths = append(paths, configtest.Write(t, map[string]string{"zeo.conf": c.file()}))
 	}
 	all, reasons := zeoLoad(t, paths, nil)
 	for i, c := range cases {
@@ -251,12 +252,12 @@ func TestZEOAgreesOnRandomFiles(t *testing.T) {
 	}
 	var paths []string
 	for _, text := range texts {
-		paths = append(paths, write(t, map[string]string{"zeo.conf": text, "part.conf": part}))
+		paths = append(paths, configtest.Write(t, map[string]string{"zeo.conf": text, "part.conf": part}))
 	}
 	all, reasons := zeoLoad(t, paths, vars)
 	accepted := 0
 	for i, text := range texts {
-		c, err := config.Load(paths[i], env(vars))
+		c, err := config.Load(paths[i], configtest.Env(vars))
 		switch {
 		case err == nil && all[i] != nil:
 			accepted++
@@ -365,12 +366,12 @@ func TestEveryKeyOfZEOIsKnown(t *testing.T) {
 			text = "<zeo>\naddress 1\n%s</zeo>\n<mappingstorage/>"
 		}
 		text = fmt.Sprintf(text, fmt.Sprintf("<%s>\n%s</%[1]s>\n", typ, body))
-		paths, keys = append(paths, write(t, map[string]string{"zeo.conf": text + "\n"})), append(keys, typ+" "+key)
+		paths, keys = append(paths, configtest.Write(t, map[string]string{"zeo.conf": text + "\n"})), append(keys, typ+" "+key)
 	}
 	all, reasons := zeoLoad(t, paths, nil)
 	refused := make(map[string]bool)
 	for i, key := range keys {
-		_, err := config.Load(paths[i], env(nil))
+		_, err := config.Load(paths[i], configtest.Env(nil))
 		typ, _, _ := strings.Cut(key, " ")
 		for _, k := range []string{key, typ + " *"} {
 			if why, listed := refusedKeys[k]; listed {
@@ -407,7 +408,7 @@ func TestZEOTakesWhatWeAccept(t *testing.T) {
 			server += "\naddress 1"
 		}
 		text := "<zeo>\n" + server + "\n</zeo>\n" + strings.ReplaceAll(c.more, "DIR", t.TempDir()) + "\n"
-		names, paths = append(names, name), append(paths, write(t, map[string]string{"zeo.conf": text}))
+		names, paths = append(names, name), append(paths, configtest.Write(t, map[string]string{"zeo.conf": text}))
 	}
 	all, reasons := zeoLoad(t, paths, nil)
 	for i, name := range names {

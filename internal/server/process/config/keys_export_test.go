@@ -1,16 +1,10 @@
 package config
 
 import (
-	"log/slog"
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
 )
-
-// MirrorConfig returns the configuration with which the mirror is opened.
-func (m *Mirror) MirrorConfig() (raidstorage.Config, error) {
-	return m.config("main", slog.New(slog.DiscardHandler))
-}
 
 // TableKeys returns the keys that a file can set through [Mirror.keys].
 func TableKeys() []string {

@@ -2,16 +2,20 @@ package config_test
 
 import (
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
-// keyEffect is a line of a <raidstorage>, the field of [running] that it sets, and the value of that field.
+// keyEffect is a line of a <raidstorage>, the field of [inEffect] that it sets, and the value of that field.
 type keyEffect struct{ line, field, want string }
 
 // keyEffects has a row for each key of a mirror. DIR is a temporary directory.
@@ -49,23 +53,23 @@ func keyEffects() []keyEffect {
 	}
 }
 
-// running holds the settings of an open mirror, its monitor and its pack scheduler.
-type running struct {
+// inEffect holds the settings of an open mirror, its monitor and its pack scheduler.
+type inEffect struct {
 	raidstorage.Config
 	Program   string
 	LeastFree int64
-	Schedule  config.PackSchedule
+	Schedule  autopack.Schedule
 }
 
-// setting returns a field of [running] for the mirror that was opened with c, and may have been reloaded since.
-func setting(t *testing.T, c *config.Config, o *config.Opened, field string) string {
+// setting returns a field of [inEffect] for the mirror that was opened with c, and may have been reloaded since.
+func setting(t *testing.T, c *config.Config, o *running.Opened, field string) string {
 	t.Helper()
-	cfg, err := mirrorOf(c).MirrorConfig()
+	cfg, err := running.MirrorConfig(configtest.MirrorOf(c), "main", slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	monitor := reflect.ValueOf(o.Monitors["main"]).Elem() // it has no getters
-	r := running{Config: cfg, Program: monitor.FieldByName("program").String(), LeastFree: monitor.FieldByName("leastFree").Int()}
+	r := inEffect{Config: cfg, Program: monitor.FieldByName("program").String(), LeastFree: monitor.FieldByName("leastFree").Int()}
 	if s := o.Schedulers["main"].Status(); s != nil {
 		r.Schedule = s.Schedule
 	}
@@ -81,8 +85,6 @@ func setting(t *testing.T, c *config.Config, o *config.Opened, field string) str
 	return fmt.Sprint(v)
 }
 
-func mirrorOf(c *config.Config) *config.Mirror { return c.Storages[0].Kind.(*config.Mirror) }
-
 // mirrorWith loads a mirror in memory with more lines, which are separated by semicolons.
 func mirrorWith(t *testing.T, dir, lines string) *config.Config {
 	t.Helper()
@@ -90,7 +92,7 @@ func mirrorWith(t *testing.T, dir, lines string) *config.Config {
 		lines += "; state-dir DIR/state"
 	}
 	lines = strings.NewReplacer("DIR", dir, ";", "\n").Replace("<mappingstorage a/>; <mappingstorage b/>;" + lines)
-	return load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\n"+lines+"\n</raidstorage>\n", nil)
+	return configtest.Load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\n"+lines+"\n</raidstorage>\n", nil)
 }
 
 // mirrorKeyNames returns the keys that a <raidstorage> accepts. A case in faultCases compares
@@ -111,7 +113,7 @@ func TestEveryMirrorKeyTakesEffect(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			c := mirrorWith(t, dir, k.line)
-			if got := strings.ReplaceAll(setting(t, c, open(t, c), k.field), dir, "DIR"); got != k.want {
+			if got := strings.ReplaceAll(setting(t, c, configtest.Open(t, c), k.field), dir, "DIR"); got != k.want {
 				t.Errorf("with %q, %s is %s, want %s", k.line, k.field, got, k.want)
 			}
 		})
@@ -122,7 +124,8 @@ func TestScrubIsMonthlyWhileItsParsedIntervalStaysZero(t *testing.T) {
 	t.Parallel()
 	for line, want := range map[string]string{"": "720h0m0s", "scrub-interval off": "0s"} {
 		c := mirrorWith(t, t.TempDir(), line)
-		if got, parsed := setting(t, c, open(t, c), "Scrub.Interval"), mirrorOf(c).Scrub.Interval; got != want || parsed != 0 {
+		if got, parsed := setting(t, c, configtest.Open(t, c), "Scrub.Interval"), configtest.MirrorOf(c).Scrub.Interval; got != want ||
+			parsed != 0 {
 			t.Errorf("with %q, the interval is %s and was parsed as %v, want %s and 0s", line, got, parsed, want)
 		}
 	}
@@ -136,7 +139,7 @@ func TestReloadAppliesOrRefusesEveryMirrorKey(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			old := mirrorWith(t, dir, "")
-			o := open(t, old)
+			o := configtest.Open(t, old)
 			current := func() string { return strings.ReplaceAll(setting(t, old, o, k.field), dir, "DIR") }
 			if current() == k.want {
 				t.Fatalf("%s is %s by default; test another value", k.field, k.want)
@@ -155,7 +158,7 @@ func TestReloadAppliesOrRefusesEveryMirrorKey(t *testing.T) {
 func TestReloadRefusesAChangedFieldThatHasNoKey(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	from, to := mirrorOf(mirrorWith(t, dir, "")), mirrorOf(mirrorWith(t, dir, "write-quorum 2; scrub-rate 2KB"))
+	from, to := configtest.MirrorOf(mirrorWith(t, dir, "")), configtest.MirrorOf(mirrorWith(t, dir, "write-quorum 2; scrub-rate 2KB"))
 	changes, fixed := config.CompareWithout("scrub-rate", from, to)
 	if len(changes) != 1 || !slices.Equal(fixed, []string{"Scrub.BytesPerSecond"}) {
 		t.Errorf("the changes are %q, and %q are refused", changes, fixed)
@@ -179,7 +182,7 @@ func TestReloadReportsWhenALongerTimeoutNeedsARestart(t *testing.T) {
 		{"", "one", "read-timeout 5s", false},
 	} {
 		from, to := mirrorWith(t, dir, c.backend), mirrorWith(t, dir, c.backend+";"+c.line)
-		mirrorOf(from).Members[0].Host, mirrorOf(to).Members[0].Host = c.host, c.host
+		configtest.MirrorOf(from).Members[0].Host, configtest.MirrorOf(to).Members[0].Host = c.host, c.host
 		if d := config.Diff(from, to); strings.HasSuffix(d.Changes[len(d.Changes)-1], "only after a restart") != c.want {
 			t.Errorf("%+v: the changes are %q", c, d.Changes)
 		}
@@ -271,22 +274,22 @@ MORE
 	for _, r := range []*strings.Replacer{
 		strings.NewReplacer("\nON", "", "MORE", nested), strings.NewReplacer("\nON", "\nhost one", "MORE", cluster),
 	} {
-		path := write(t, map[string]string{"zeo.conf": r.Replace(file)})
+		path := configtest.Write(t, map[string]string{"zeo.conf": r.Replace(file)})
 		var both [2]*config.Config
 		for i := range both {
 			var err error
-			if both[i], err = config.Load(path, env(map[string]string{"HOST": "one"})); err != nil {
+			if both[i], err = config.Load(path, configtest.Env(map[string]string{"HOST": "one"})); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if d := config.Diff(both[0], both[1]); !d.Empty() {
+		if d := config.Diff(both[0], both[1]); !configtest.IsEmpty(d) {
 			t.Fatalf("a file differs from itself: %+v", d)
 		}
 		changeEachField(t, "Config", reflect.ValueOf(both[1]).Elem(), func(path string) {
 			if slices.ContainsFunc(exempt, func(part string) bool { return strings.Contains(path, part) }) {
 				return
 			}
-			if d := config.Diff(both[0], both[1]); d.Empty() || slices.Contains(d.Changes, "order of backends") {
+			if d := config.Diff(both[0], both[1]); configtest.IsEmpty(d) || slices.Contains(d.Changes, "order of backends") {
 				t.Errorf("a reload ignores %s: %+v", path, d)
 			}
 		})

@@ -85,7 +85,7 @@ func (b backendLayout) storage(name string) Storage {
 	return v
 }
 
-func (b backendLayout) identity() string { return identity(b.storage(""), "") }
+func (b backendLayout) identity() string { return BackendIdentity(b.storage(""), "") }
 
 // String returns what the hosts must agree on.
 func (b backendLayout) String() string {
@@ -185,7 +185,7 @@ func (m *Mirror) follow(l mirrorLayout, self string) {
 	for _, own := range before {
 		if b, ok := l.Backends[own.Name]; ok {
 			v := b.storage(own.Name)
-			if own.Host == self && identity(own, "") == b.identity() {
+			if own.Host == self && BackendIdentity(own, "") == b.identity() {
 				v.Kind, v.Pos = own.Kind, own.Pos
 			} else if f, isFile := own.Kind.(*FileStorage); isFile && b.File != nil {
 				v.Kind.(*FileStorage).PackGC = f.PackGC
@@ -196,14 +196,13 @@ func (m *Mirror) follow(l mirrorLayout, self string) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.Backends)) {
-		if indexOf(before, name) < 0 {
+		if IndexOf(before, name) < 0 {
 			m.Members = append(m.Members, l.Backends[name].storage(name))
 		}
 	}
 }
 
 // Shared returns the settings that the hosts of a cluster agree on, by a name for messages.
-// Only the zeoraid server needs it.
 func (c *Config) Shared() map[string]string {
 	l, all := c.layout(), make(map[string]string)
 	for name, address := range l.Hosts {
@@ -220,17 +219,17 @@ func (c *Config) Shared() map[string]string {
 }
 
 // Requires describes what the named host must have been started with: its address and its backends.
-// It returns nil if c does not list the host. Only the zeoraid server needs it.
+// It returns nil if c does not list the host.
 func (c *Config) Requires(host string) []string {
 	i := slices.Index(c.Cluster.names(), host)
 	if i < 0 {
 		return nil
 	}
 	all := []string{"address " + c.Cluster.Hosts[i].Address.String()}
-	for name, m := range mirrors(c.Storages) {
+	for name, m := range Mirrors(c.Storages) {
 		for _, b := range m.Members {
 			if b.Host == host {
-				all = append(all, "backend "+MemberName(name, b.Name)+" as "+identity(b, ""))
+				all = append(all, "backend "+MemberName(name, b.Name)+" as "+BackendIdentity(b, ""))
 			}
 		}
 	}
@@ -241,7 +240,7 @@ func (c *Config) Requires(host string) []string {
 // of file. c is the configuration in effect, and inSync counts the in-sync backends of a mirror.
 //
 // A default write quorum does not rise until the mirror can lose a backend and still meet it, because
-// a failover would otherwise stop commits until the added backends are filled. Only the zeoraid server needs it.
+// a failover would otherwise stop commits until the added backends are filled.
 func (c *Config) Propose(file *Config, inSync func(mirror string) int) (*cluster.Agreed, error) {
 	from, to := c.layout(), file.layout()
 	for name, m := range to.Mirrors {
@@ -276,7 +275,7 @@ func (c *Config) Propose(file *Config, inSync func(mirror string) int) (*cluster
 	return c.Cluster.Agreed.Next(next.Digest(), data), nil
 }
 
-// ChangedMirrors returns the mirrors of c whose backends or quorums differ in file. Only the zeoraid server needs it.
+// ChangedMirrors returns the mirrors of c whose backends or quorums differ in file.
 func (c *Config) ChangedMirrors(file *Config) (names []string) {
 	now, wanted := c.layout().Mirrors, file.layout().Mirrors
 	for _, name := range slices.Sorted(maps.Keys(now)) {
@@ -291,7 +290,6 @@ func (c *Config) ChangedMirrors(file *Config) (names []string) {
 
 // Postponing returns a copy of file in which the named mirrors are still as in c, and which therefore
 // still has the hosts that file removes. It returns file itself if there are no such mirrors.
-// Only the zeoraid server needs it.
 func (c *Config) Postponing(file *Config, mirrors []string) *Config {
 	if len(mirrors) == 0 {
 		return file
@@ -302,7 +300,7 @@ func (c *Config) Postponing(file *Config, mirrors []string) *Config {
 	section.Hosts = slices.Concat(section.Hosts, removed)
 	for i, s := range step.Storages {
 		if slices.Contains(mirrors, s.Name) {
-			m := *c.Storages[indexOf(c.Storages, s.Name)].Kind.(*Mirror)
+			m := *c.Storages[IndexOf(c.Storages, s.Name)].Kind.(*Mirror)
 			m.WriteQuorum = now.Mirrors[s.Name].WriteQuorum // not the interim one
 			step.Storages[i].Kind = &m
 		}
@@ -310,9 +308,9 @@ func (c *Config) Postponing(file *Config, mirrors []string) *Config {
 	return &step
 }
 
-// Applied reports whether the membership records of term have the backends of proposed, and not
-// those of current. See [cluster.Tenure.LoadAgreed]. Only the zeoraid server needs it.
-func Applied(ctx context.Context, term Term, current, proposed *cluster.Agreed) (bool, error) {
+// Applied reports whether the membership records in the stores that register returns have the backends of proposed, and not
+// those of current. See [cluster.Tenure.LoadAgreed].
+func Applied(ctx context.Context, register func(mirror string) raidstorage.Register, current, proposed *cluster.Agreed) (bool, error) {
 	from, err := decodeLayout(current)
 	if err != nil {
 		return false, err
@@ -322,7 +320,7 @@ func Applied(ctx context.Context, term Term, current, proposed *cluster.Agreed) 
 		return false, err
 	}
 	for name, m := range to.Mirrors {
-		record, err := term.Register(name).Load(ctx)
+		record, err := register(name).Load(ctx)
 		if err != nil {
 			return false, fmt.Errorf("storage %s: membership record: %w", name, err)
 		}

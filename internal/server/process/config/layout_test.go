@@ -5,7 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 const layoutFile = `<zeo>
@@ -59,8 +60,8 @@ func TestPackGCOfAZEOBackendIsNotAgreedButFollowsEachHostsFile(t *testing.T) {
 	head, _, _ := strings.Cut(layoutFile, "start-quorum")
 	head = strings.Replace(head, "</cluster>", "<host two>\naddress 127.0.0.1:8201\n</host>\n</cluster>", 1)
 	onHostOne := map[string]string{"HOST": "one"}
-	before := load(t, head+fmt.Sprintf(remote, ""), onHostOne)
-	after := load(t, head+fmt.Sprintf(remote, "pack-gc false"), onHostOne)
+	before := configtest.Load(t, head+fmt.Sprintf(remote, ""), onHostOne)
+	after := configtest.Load(t, head+fmt.Sprintf(remote, "pack-gc false"), onHostOne)
 	inSync := func(string) int { return 1 }
 	agreed, err := before.Propose(before, inSync)
 	if err != nil {
@@ -74,7 +75,7 @@ func TestPackGCOfAZEOBackendIsNotAgreedButFollowsEachHostsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !mirrorOf(follower).Members[0].Kind.(*config.ZEOClient).NoPackGC {
+	if !configtest.MirrorOf(follower).Members[0].Kind.(*config.ZEOClient).NoPackGC {
 		t.Error("the key of another host's backend was lost")
 	}
 }
@@ -82,7 +83,7 @@ func TestPackGCOfAZEOBackendIsNotAgreedButFollowsEachHostsFile(t *testing.T) {
 func TestTheStoredLayoutKeepsItsReleasedBytes(t *testing.T) {
 	t.Parallel()
 	// create-dir is newer, and concerns only the backend's own host.
-	c := load(t, strings.Replace(layoutFile, "pack-keep-old", "create-dir yes\npack-keep-old", 1), nil)
+	c := configtest.Load(t, strings.Replace(layoutFile, "pack-keep-old", "create-dir yes\npack-keep-old", 1), nil)
 	inSync := func(string) int { return 2 }
 	agreed, err := c.Propose(c, inSync)
 	if err != nil {
@@ -92,8 +93,8 @@ func TestTheStoredLayoutKeepsItsReleasedBytes(t *testing.T) {
 		t.Fatalf("stored %s with digest %s, want %s with %s", agreed.Data, agreed.Config, releasedLayout, releasedDigest)
 	}
 	// A host that has none of the backends in its file gets all their settings from etcd.
-	other := load(t, layoutFile, nil)
-	mirrorOf(other).Members = nil
+	other := configtest.Load(t, layoutFile, nil)
+	configtest.MirrorOf(other).Members = nil
 	follower, err := other.Following(agreed)
 	if err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ var errBound = errors.New("the address is free")
 
 // CheckAddresses returns the error that [Server.Listen] would return for the addresses of a standalone server.
 // It does not listen, because a script that waits for the port would take that for the start.
-func (privateAPI) CheckAddresses(ctx context.Context, s Server) error {
+func CheckAddresses(ctx context.Context, s Server) error {
 	for _, a := range s.Addresses {
 		if err := a.checkFree(ctx); err != nil {
 			return err

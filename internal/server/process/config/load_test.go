@@ -3,7 +3,6 @@ package config_test
 import (
 	"errors"
 	"maps"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -13,70 +12,16 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
-
-// write creates a directory with the files, and returns the path of zeo.conf in it.
-func write(t testing.TB, files map[string]string) string {
-	t.Helper()
-	dir := t.TempDir()
-	for name, text := range files {
-		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return filepath.Join(dir, "zeo.conf")
-}
-
-// env looks variables up in a map, and nowhere else.
-func env(vars map[string]string) config.Options {
-	return config.Options{Getenv: func(name string) (string, bool) {
-		v, ok := vars[name]
-		return v, ok
-	}}
-}
-
-// load loads text as a configuration that must be valid.
-func load(t testing.TB, text string, vars map[string]string) *config.Config {
-	t.Helper()
-	c, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(vars))
-	if err != nil {
-		t.Fatalf("Load: %v\n%s", err, text)
-	}
-	return c
-}
-
-func messages(faults []config.Fault) []string {
-	var all []string
-	for _, f := range faults {
-		f.File = filepath.Base(f.File)
-		all = append(all, f.String())
-	}
-	return all
-}
 
 // diff compares two values, ignoring source positions.
 func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }
 
-// makeDirs creates directories under a new one, which it returns.
-func makeDirs(t testing.TB, names ...string) string {
-	t.Helper()
-	root := t.TempDir()
-	for _, name := range names {
-		if err := os.MkdirAll(filepath.Join(root, name), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return root
-}
-
 func TestConfigurationFromTheTalkLoadsUnchanged(t *testing.T) {
 	t.Parallel()
-	c, err := config.Load("testdata/talk.conf", env(nil))
+	c, err := config.Load("testdata/talk.conf", configtest.Env(nil))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,8 +51,8 @@ func TestConfigurationFromTheTalkLoadsUnchanged(t *testing.T) {
 
 func TestTheFileOfPlonesRecipeLoads(t *testing.T) {
 	t.Parallel()
-	root := makeDirs(t, "var/filestorage", "var/log")
-	c, err := config.Load("testdata/recipe.conf", env(map[string]string{"BUILDOUT": root}))
+	root := configtest.MakeDirs(t, "var/filestorage", "var/log")
+	c, err := config.Load("testdata/recipe.conf", configtest.Env(map[string]string{"BUILDOUT": root}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +74,7 @@ func TestTheFileOfPlonesRecipeLoads(t *testing.T) {
 	if d := diff(c, want); d != "" {
 		t.Error(d)
 	}
-	if d := cmp.Diff(messages(c.Warnings), []string{
+	if d := cmp.Diff(configtest.Messages(c.Warnings), []string{
 		"recipe.conf:23: format has no effect: only text and json are supported",
 		"recipe.conf:29: <runner> has no effect except for user and umask: a service manager starts the server",
 	}); d != "" {
@@ -139,12 +84,12 @@ func TestTheFileOfPlonesRecipeLoads(t *testing.T) {
 
 func TestTheContainersFileLoadsWithItsEnvironment(t *testing.T) {
 	t.Parallel()
-	root := makeDirs(t, "app/var", "data/filestorage", "data/log")
+	root := configtest.MakeDirs(t, "app/var", "data/filestorage", "data/log")
 	vars := map[string]string{
 		"ROOT": root, "ZEO_PORT": "8100", "ZEO_READ_ONLY": "false",
 		"ZEO_INVALIDATION_QUEUE_SIZE": "100", "ZEO_PACK_KEEP_OLD": "true",
 	}
-	c, err := config.Load("testdata/container.conf", env(vars))
+	c, err := config.Load("testdata/container.conf", configtest.Env(vars))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -165,7 +110,7 @@ func TestTheContainersFileLoadsWithItsEnvironment(t *testing.T) {
 
 	changed := maps.Clone(vars)
 	changed["ZEO_PORT"], changed["ZEO_READ_ONLY"], changed["ZEO_PACK_KEEP_OLD"] = "9100", "true", "off"
-	if c, err = config.Load("testdata/container.conf", env(changed)); err != nil {
+	if c, err = config.Load("testdata/container.conf", configtest.Env(changed)); err != nil {
 		t.Fatal(err)
 	}
 	file := c.Storages[0].Kind.(*config.FileStorage)
@@ -173,7 +118,7 @@ func TestTheContainersFileLoadsWithItsEnvironment(t *testing.T) {
 		t.Errorf("the environment was not heeded: %+v %+v", c.Server, file)
 	}
 	delete(changed, "ZEO_PORT")
-	_, err = config.Load("testdata/container.conf", env(changed))
+	_, err = config.Load("testdata/container.conf", configtest.Env(changed))
 	if err == nil || !strings.Contains(err.Error(), "container.conf:5: address: $(ZEO_PORT): the environment variable is not set") {
 		t.Errorf("without ZEO_PORT: %v", err)
 	}
@@ -181,7 +126,7 @@ func TestTheContainersFileLoadsWithItsEnvironment(t *testing.T) {
 
 func TestEverySettingIsRead(t *testing.T) {
 	t.Parallel()
-	c := load(t, `
+	c := configtest.Load(t, `
 # a comment
 %define Base /nowhere
 %define Port 91
@@ -324,15 +269,15 @@ func TestSupportedSettingsAreAccepted(t *testing.T) {
 	t.Parallel()
 	for name, c := range acceptedCases() {
 		text := "<zeo>\naddress 1\n" + c.server + "\n</zeo>\n" + strings.ReplaceAll(c.more, "DIR", t.TempDir()) + "\n"
-		cfg, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil))
+		cfg, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil))
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if d := cmp.Diff(messages(cfg.Warnings), c.warnings); d != "" {
+		if d := cmp.Diff(configtest.Messages(cfg.Warnings), c.warnings); d != "" {
 			t.Errorf("%s: %s", name, d)
 		}
-		open(t, cfg)
+		configtest.Open(t, cfg)
 	}
 }
 
@@ -340,11 +285,11 @@ func TestSupportedSettingsAreAccepted(t *testing.T) {
 func TestByteOrderMarkIsAccepted(t *testing.T) {
 	t.Parallel()
 	files := map[string]string{"zeo.conf": "\ufeff<zeo>\r\naddress 1\r\n</zeo>\r\n%include more.conf\r\n", "more.conf": "\ufeff<mappingstorage/>\r\n"}
-	cfg, err := config.Load(write(t, files), env(nil))
+	cfg, err := config.Load(configtest.Write(t, files), configtest.Env(nil))
 	if err != nil {
 		t.Fatal(err)
 	}
-	open(t, cfg)
+	configtest.Open(t, cfg)
 }
 
 // A value from the environment may be a password, and errors end up in logs.
@@ -373,8 +318,8 @@ func TestFaultsDoNotShowTheEnvironment(t *testing.T) {
   level $(SECRET)
 </eventlog>
 `
-	path := write(t, map[string]string{"zeo.conf": text}) // its directory has random digits
-	_, err := config.Load(path, env(map[string]string{"SECRET": "Hunter2", "NUMBER": "-424242"}))
+	path := configtest.Write(t, map[string]string{"zeo.conf": text}) // its directory has random digits
+	_, err := config.Load(path, configtest.Env(map[string]string{"SECRET": "Hunter2", "NUMBER": "-424242"}))
 	all, ok := errors.AsType[*config.Error](err)
 	if !ok || len(all.Faults) < 11 {
 		t.Fatalf("Load: %v", err)

@@ -1,15 +1,11 @@
 package config
 
-import (
-	"fmt"
-
-	"github.com/zeoraid/raidstorage/internal/base/opening"
-)
+import "fmt"
 
 // LoadZEO reads from the file at path how a client reaches its server. Like [LoadAdmin], it ignores faults in other
 // keys, and looks at no path that a key names.
-func (privateAPI) LoadZEO(path string) (opening.ZEOAccess, error) {
-	var v opening.ZEOAccess
+func LoadZEO(path string) (ZEOAccess, error) {
+	var v ZEOAccess
 	l := newLoader(Options{})
 	l.partial = true
 	root, _, err := l.parseFile(path)
@@ -41,4 +37,12 @@ func (privateAPI) LoadZEO(path string) (opening.ZEOAccess, error) {
 		return v, fmt.Errorf("%s has no usable address in <zeo>", path)
 	}
 	return v, nil
+}
+
+// ZEOAccess is what a configuration file says about how a client reaches its server.
+type ZEOAccess struct {
+	Addresses  []string // as they are written
+	SSL        bool     // the client needs a certificate from the operator
+	SecretFile string   // if set, the client needs a certificate that is derived from it
+	LeaderOnly bool     // this host of a cluster serves no clients while it is a standby
 }

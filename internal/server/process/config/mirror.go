@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Mirror is a <raidstorage> section. Zero numbers and durations select the defaults of
@@ -47,7 +50,7 @@ type Mirror struct {
 	OnEvent string
 	// Backups lists the continuous backups. Only a served mirror can have any.
 	Backups []Backup
-	// PackSchedule is a [PackSchedule]. Only a served mirror can have scheduled packs.
+	// PackSchedule is turned off by its zero value. Only a served mirror can have scheduled packs.
 	PackSchedule autopack.Schedule
 	// PackGCSet reports that every file backend has the key pack-gc. A pack then collects garbage even if
 	// another storage has records whose references cannot be read, or if the mirror refers to a database on another server.
@@ -69,7 +72,7 @@ func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
 		key("start-quorum", m.readQuorum, &m.StartQuorum, &cfg.StartQuorum, live),
 		key("read-policy", parsed(parseReadPolicy), &m.ReadPolicy, &cfg.ReadPolicy, live).shownAs(m.ReadPolicy.String()),
 		key("cache-size", parsed(parseThreshold), &m.CacheBytes, &cfg.CacheBytes, restart).shownAs(formatThreshold(m.CacheBytes)),
-		key("auto-recover", parsed(parseBool), &m.AutoRecover, nil, restart), // see Mirror.config
+		key("auto-recover", parsed(parseBool), &m.AutoRecover, nil, restart), // see MirrorSettings
 		key("spare-after", parsed(between(parseInterval, time.Second, 100*day)), &m.SpareAfter, &cfg.SpareAfter, restart),
 		key("catch-up-ratio", parsed(m.parseCatchUpRatio), &m.CatchUp.Ratio, &cfg.CatchUp.Ratio, restart),
 		key("catch-up-ratio", nil, &m.CatchUp.Off, &cfg.CatchUp.Off, restart),
@@ -97,6 +100,19 @@ func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
 	}
 }
 
+// MirrorSettings returns the part of a mirror's configuration that its keys set. It has no name and no backends.
+func MirrorSettings(m *Mirror) raidstorage.Config {
+	cfg := raidstorage.Config{Force: m.Force}
+	for _, k := range m.keys(&cfg) {
+		k.pass()
+	}
+	cfg.Restored, cfg.Scrub.Interval = m.restoresIfMissing(), m.scrubInterval()
+	if !m.AutoRecover {
+		cfg.AutoRecover = raidstorage.AutoRecoverOff
+	}
+	return cfg
+}
+
 // scrubInterval returns the value for [raidstorage.Scrub.Interval], where zero means no schedule.
 func (m *Mirror) scrubInterval() time.Duration {
 	if m.Scrub.Interval == 0 && !m.ScrubOff {
@@ -109,7 +125,7 @@ func (m *Mirror) scrubInterval() time.Duration {
 func limitDefaultCaches(storages []Storage) {
 	const total = 4 * recordcache.DefaultBytes
 	var unset []*Mirror
-	for _, m := range mirrors(storages) {
+	for _, m := range Mirrors(storages) {
 		if m.CacheBytes == 0 {
 			unset = append(unset, m)
 		}
@@ -168,4 +184,30 @@ func (k mirrorKey) shownAs(text string) mirrorKey {
 // parsed returns the reader for a key that needs nothing but its own value.
 func parsed[T any](parse func(string) (T, error)) reader[T] {
 	return func(s *section, key string, field *T) { read(s, key, field, parse) }
+}
+
+// CheckBlobSettings rejects a mirror in which only some file storages have a blob directory. The
+// first blob would degrade the others, long after startup.
+func CheckBlobSettings(m *Mirror) error {
+	with := ""
+	for _, v := range m.Members {
+		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir != "" {
+			with = cmp.Or(with, v.Name)
+		}
+	}
+	var missing []string
+	for _, v := range m.Members {
+		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir == "" && with != "" {
+			place := ""
+			if v.Pos.Line > 0 {
+				place = fmt.Sprintf(" in the section of %s:%d", v.Pos.File, v.Pos.Line)
+			}
+			missing = append(missing, fmt.Sprintf("backend %s has no blob-dir, but backend %s has one; add the line \"blob-dir %s\"%s",
+				v.Name, with, filepath.Join(filepath.Dir(f.Path), "blobs-"+v.Name), place))
+		}
+	}
+	if missing != nil {
+		return &storage.InvalidError{Op: "configuration", Reason: strings.Join(missing, "; ")}
+	}
+	return nil
 }

@@ -18,12 +18,14 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -116,7 +118,7 @@ type twin struct {
 	*testing.T
 	dir    string
 	config *config.Config
-	opened *config.Opened
+	opened *running.Opened
 }
 
 func newTwin(t *testing.T, f *editedFile) *twin {
@@ -158,7 +160,7 @@ func (w *twin) restart(f *editedFile) {
 	}
 	var err error
 	w.config = w.load(f)
-	w.opened, err = w.config.Open(w.Context(), nil)
+	w.opened, err = running.Open(w.Context(), w.config, nil)
 	w.must(err)
 }
 
@@ -174,7 +176,7 @@ func (w *twin) reload(f *editedFile) {
 // observe commits, and describes the server when that has reached all backends and backups.
 func (w *twin) observe() map[string]string {
 	m := w.opened.Mirrors["main"]
-	storagetest.Commit(w.T, m, records{0: storagetest.Pickled("")})
+	storagetest.Commit(w.T, m, map[storage.OID]string{0: storagetest.Pickled("")})
 	var st raidstorage.Status
 	testutil.Eventually(w.T, time.Minute, time.Millisecond, "the commit on every backend", func() bool {
 		st = m.Status()
@@ -184,7 +186,7 @@ func (w *twin) observe() map[string]string {
 	})
 	seen := map[string]string{
 		"quorum":    fmt.Sprint(st.WriteQuorum),
-		"temp dirs": fmt.Sprint(opening.Private[*config.Opened]().TempDirs(w.opened, "main")),
+		"temp dirs": fmt.Sprint(w.opened.TempDirs("main")),
 		"sites":     fmt.Sprint(siblings.Of(m).Sites().Declared("main"), siblings.Of(m).Sites().Together("main", "other")),
 	}
 	for _, k := range keyEffects() {
@@ -239,7 +241,8 @@ func TestReloadsAndRestartsEndAlike(t *testing.T) {
 			for _, w := range []*twin{reloaded, restarted} {
 				w.must(w.opened.Close())
 				w.opened = nil
-				wantOnlyListedFiles(t, filepath.Join(w.dir, "state"), statekinds.OfRecord, statekinds.OfData, statekinds.OfFiles, statekinds.OfStandalone, statekinds.OfDirectory)
+				configtest.WantOnlyListedFiles(t, filepath.Join(w.dir, "state"), statekinds.OfRecord, statekinds.OfData, statekinds.OfFiles,
+					statekinds.OfStandalone, statekinds.OfDirectory)
 			}
 		})
 	}

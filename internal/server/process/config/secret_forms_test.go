@@ -10,7 +10,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // savedForms returns text as editors, shells and web pages save it.

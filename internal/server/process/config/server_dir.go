@@ -62,7 +62,7 @@ func (n serverNote) write(dir string) error {
 
 // notedServerDir returns the absolute path in the latest note, or "".
 func (c *Config) notedServerDir() (dir string, generation int) {
-	for _, own := range c.stateDirs() {
+	for _, own := range c.StateDirs() {
 		if n := c.readNote(own); n.Generation > generation {
 			dir, generation = filepath.Join(absolute(own), n.ServerDir), n.Generation
 		}
@@ -70,8 +70,9 @@ func (c *Config) notedServerDir() (dir string, generation int) {
 	return dir, generation
 }
 
-func (c *Config) stateDirs() (dirs []string) {
-	for _, m := range mirrors(c.Storages) {
+// StateDirs returns the state directories of the served mirrors.
+func (c *Config) StateDirs() (dirs []string) {
+	for _, m := range Mirrors(c.Storages) {
 		dirs = append(dirs, m.StateDir)
 	}
 	return dirs
@@ -99,7 +100,7 @@ func hasBarrier(dir string) bool {
 // if there is no mirror. It is the state directory of the mirror that has been used for that before, in any
 // order of the mirrors. With several mirrors, HostStateDir reads their state directories.
 func (c *Config) HostStateDir() string {
-	dirs := c.stateDirs()
+	dirs := c.StateDirs()
 	switch len(dirs) {
 	case 0:
 		return ""
@@ -119,10 +120,10 @@ func (c *Config) HostStateDir() string {
 	return dirs[0]
 }
 
-// noteServerDir updates the notes. The state directories must exist. A failure prevents no start, because
+// NoteServerDir updates the notes. The state directories must exist. A failure prevents no start, because
 // HostStateDir also recognizes the directory by its files.
-func (c *Config) noteServerDir(logger *slog.Logger) {
-	withDiskTimeout(func() any {
+func (c *Config) NoteServerDir(logger *slog.Logger) {
+	WithDiskTimeout(func() any {
 		dir := absolute(c.HostStateDir())
 		noted, generation := c.notedServerDir()
 		if noted != dir && hasBarrier(noted) {
@@ -130,7 +131,7 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 		} else if noted != dir {
 			generation++
 		}
-		for name, m := range mirrors(c.Storages) {
+		for name, m := range Mirrors(c.Storages) {
 			rel, err := filepath.Rel(absolute(m.StateDir), dir)
 			n := serverNote{
 				Mirror:     name,
@@ -160,7 +161,7 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 func (m *Mirror) identities(stateDir string) (all []string) {
 	for _, v := range m.Members {
 		if _, inMemory := v.Kind.(*MemStorage); !inMemory {
-			all = append(all, identity(v, stateDir))
+			all = append(all, BackendIdentity(v, stateDir))
 		}
 	}
 	slices.Sort(all)
@@ -194,14 +195,14 @@ func (b *builder) checkStateKept(cluster *node) {
 // abandonedHostFiles describes the problem if the mirror with the server's state directory has left the file.
 func (c *Config) abandonedHostFiles() string {
 	noted, _ := c.notedServerDir()
-	if noted == "" || slices.ContainsFunc(c.stateDirs(), hasHostFiles) || !hasHostFiles(noted) {
+	if noted == "" || slices.ContainsFunc(c.StateDirs(), hasHostFiles) || !hasHostFiles(noted) {
 		return ""
 	}
 	command := "mv"
 	for _, path := range osfile.Existing(noted, slices.Concat(hostFiles(), restoreFiles())...) {
 		command += " " + plaintext.Typed(path)
 	}
-	existing := slices.DeleteFunc(c.stateDirs(), func(dir string) bool { return c.readNote(dir).Mirror == "" })
+	existing := slices.DeleteFunc(c.StateDirs(), func(dir string) bool { return c.readNote(dir).Mirror == "" })
 	if len(existing) == 0 {
 		return ""
 	}
@@ -245,4 +246,9 @@ func dirsOfOtherNames(dir, mirror string) (dirs []string) {
 		}
 	}
 	return dirs
+}
+
+// HasRenamed reports whether a state directory of c was last used by a mirror with the given name.
+func (c *Config) HasRenamed(mirror string) bool {
+	return slices.ContainsFunc(c.StateDirs(), func(dir string) bool { return c.readNote(dir).Mirror == mirror })
 }

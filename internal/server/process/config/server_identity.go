@@ -12,7 +12,7 @@ import (
 )
 
 // Identity describes a server that runs with c in this process.
-func (privateAPI) Identity(c *Config) serverid.Identity {
+func (c *Config) Identity() serverid.Identity {
 	id := serverid.Identity{File: absoluteOrEmpty(c.Path), Machine: serverid.ThisMachine()}
 	if c.Cluster != nil {
 		for _, h := range c.Cluster.Hosts {
@@ -28,7 +28,7 @@ func (privateAPI) Identity(c *Config) serverid.Identity {
 			case *FileStorage:
 				s.Files = append(s.Files, absolute(k.Path))
 			case *ZEOClient:
-				s.Servers = append(s.Servers, location(Storage{Kind: k}))
+				s.Servers = append(s.Servers, Location(Storage{Kind: k}))
 			}
 		}
 		id.Add(s)
@@ -38,7 +38,7 @@ func (privateAPI) Identity(c *Config) serverid.Identity {
 
 // LoadIdentity describes the server of the file at path. Like [LoadAdmin], it ignores faults, and looks at no
 // path that a key names. It omits the values that it cannot determine.
-func (privateAPI) LoadIdentity(path string) serverid.Identity {
+func LoadIdentity(path string) serverid.Identity {
 	r := identityReader{newLoader(Options{}), serverid.Identity{File: absolute(path), Machine: serverid.ThisMachine()}}
 	r.l.partial = true
 	root, complete, err := r.l.parseFile(path)
@@ -107,7 +107,7 @@ func (r *identityReader) backend(n *node, s *serverid.Storage) {
 			}
 		}
 		if client.Servers != nil {
-			s.Servers = append(s.Servers, location(Storage{Kind: client}))
+			s.Servers = append(s.Servers, Location(Storage{Kind: client}))
 		} else {
 			r.id.Incomplete = true
 		}
@@ -127,25 +127,25 @@ func (r *identityReader) path(n *node, key string) string {
 // CheckStateOwner returns an error if a state directory of c belongs to the server of another file, which has
 // other data. A copy of such a directory does not, because that file does not name it. Nor does that of a
 // stopped server whose data is lost.
-func (api privateAPI) CheckStateOwner(ctx context.Context, c *Config) error {
-	for _, dir := range c.stateDirs() {
+func (c *Config) CheckStateOwner(ctx context.Context) error {
+	for _, dir := range c.StateDirs() {
 		note := c.readNote(dir)
 		file := note.Config
 		if file == "" || file == absolute(c.Path) {
 			continue
 		}
-		owner := api.LoadIdentity(file)
+		owner := LoadIdentity(file)
 		if !owner.UsesStateDir(absolute(dir)) {
 			continue
 		}
-		mismatch, differs := errors.AsType[*serverid.MismatchError](owner.Check(ctx, api.Identity(c)))
+		mismatch, differs := errors.AsType[*serverid.MismatchError](owner.Check(ctx, c.Identity()))
 		if !differs {
 			continue
 		}
 		old := mismatch.File
 		old.Add(serverid.Storage{Files: note.Files})
-		if !api.Identity(c).Replaces(old, dir) {
-			return fmt.Errorf("%w; both have the state directory %s", &serverid.MismatchError{File: api.Identity(c), Server: owner}, dir)
+		if !c.Identity().Replaces(old, dir) {
+			return fmt.Errorf("%w; both have the state directory %s", &serverid.MismatchError{File: c.Identity(), Server: owner}, dir)
 		}
 	}
 	return nil

@@ -8,14 +8,14 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // answeringPort serves the cluster port of a host that has the secrets and the store of c. It returns the address.
 func answeringPort(t *testing.T, c config.Cluster) string {
 	c.Self, c.Hosts = "self", []config.Host{{Name: "self", Address: config.Address{Host: "127.0.0.1"}}}
-	l, err := c.Listen(t.Context())
+	l, err := config.ListenForHosts(t.Context(), &c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestHostsResumeTheirSessionsWithEachOther(t *testing.T) {
 		}
 	}
 	addresses := []string{answeringPort(t, other), answeringPort(t, other)}
-	dialTLS := own.DialTLS()
+	dialTLS := config.DialTLS(&own)
 	ask := func(address string) (resumed bool, err error) {
 		secure, err := dialTLS()
 		if err != nil {

@@ -6,7 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 func TestSharedAddress(t *testing.T) {
@@ -52,7 +53,7 @@ func TestSharedAddress(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		cfg, err := config.Load(file, env(map[string]string{"HOST": "one", "IP": "192.0.2.9", "PORT": "8100"}))
+		cfg, err := config.Load(file, configtest.Env(map[string]string{"HOST": "one", "IP": "192.0.2.9", "PORT": "8100"}))
 		if err != nil {
 			t.Errorf("%s: %v", c.name, err)
 		} else if cfg.SharedAddress != c.want {

@@ -54,8 +54,8 @@ func (c *Config) siteFaults() (all []Fault) {
 		for j, d := range site.Databases {
 			first := slices.IndexFunc(site.Databases, func(other Database) bool { return other.Name == d.Name })
 			switch line, isTaken := owners[d.Storage]; {
-			case indexOf(c.Storages, d.Storage) < 0:
-				add(d.Pos, "the second word must be one of: "+strings.Join(c.storageNames(), ", "), "database: there is no storage %s", quote(d.Storage))
+			case IndexOf(c.Storages, d.Storage) < 0:
+				add(d.Pos, "the second word must be one of: "+strings.Join(c.StorageNames(), ", "), "database: there is no storage %s", quote(d.Storage))
 			case first < j:
 				add(d.Pos, "", "database: the site has two databases named %s, the first in line %d",
 					quote(d.Name), site.Databases[first].Pos.Line)
@@ -73,22 +73,23 @@ func (c *Config) siteFaults() (all []Fault) {
 	return all
 }
 
-// checkSites rejects sites that [Load] would not produce.
-func (c *Config) checkSites() error {
+// CheckSites rejects sites that [Load] would not produce.
+func (c *Config) CheckSites() error {
 	if all := c.siteFaults(); len(all) > 0 {
 		return &storage.InvalidError{Op: "configuration", Reason: all[0].String()}
 	}
 	return nil
 }
 
-func (c *Config) storageNames() (names []string) {
+// StorageNames returns the names of the served storages.
+func (c *Config) StorageNames() (names []string) {
 	for _, v := range c.Storages {
 		names = append(names, v.Name)
 	}
 	return names
 }
 
-// SiteMap returns the resolver of cross-database references. Only the zeoraid server needs it.
+// SiteMap returns the resolver of cross-database references.
 func (c *Config) SiteMap() *sites.Map {
 	line := func(p Pos) string { return sites.Line(p.File, p.Line) }
 	var all []sites.Site
@@ -99,7 +100,7 @@ func (c *Config) SiteMap() *sites.Map {
 		}
 		all = append(all, site)
 	}
-	return sites.New(c.storageNames(), all)
+	return sites.New(c.StorageNames(), all)
 }
 
 // siteChanges describes the differences between two lists of sites. Their order and positions do not count.

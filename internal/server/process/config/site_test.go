@@ -5,8 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -30,8 +32,9 @@ func TestMistakeInASiteIsReportedWithItsLineAndCause(t *testing.T) {
 		"<site a>|database main 1|</site>|<site A>|database main 2": `10: two sites are named "a", the first in line 7`,
 		"<site a>|database main 1|</site>|<site b>|database main 1": `11: database: storage "1" is already declared in line 8; if several sites really share it, declare none of them`,
 	} {
-		_, err := config.Load(write(t, map[string]string{"zeo.conf": beforeSites + strings.ReplaceAll(text, "|", "\n") + "\n</site>\n"}), env(nil))
-		if all, ok := errors.AsType[*config.Error](err); !ok || strings.Join(messages(all.Faults), "\n") != "zeo.conf:"+want {
+		_, err := config.Load(configtest.Write(t,
+			map[string]string{"zeo.conf": beforeSites + strings.ReplaceAll(text, "|", "\n") + "\n</site>\n"}), configtest.Env(nil))
+		if all, ok := errors.AsType[*config.Error](err); !ok || strings.Join(configtest.Messages(all.Faults), "\n") != "zeo.conf:"+want {
 			t.Errorf("%s:\n got %v\nwant %s", text, err, want)
 		}
 	}
@@ -39,7 +42,7 @@ func TestMistakeInASiteIsReportedWithItsLineAndCause(t *testing.T) {
 
 func TestSitesMayPrecedeTheirStoragesAndShareTheirNames(t *testing.T) {
 	t.Parallel()
-	c := load(t, "<site Shop>\ndatabase Main Shop\n</site>\n<site 1>\ndatabase 2 1\ndatabase 1\t2\n</site>\n"+beforeSites, nil)
+	c := configtest.Load(t, "<site Shop>\ndatabase Main Shop\n</site>\n<site 1>\ndatabase 2 1\ndatabase 1\t2\n</site>\n"+beforeSites, nil)
 	if d := diff(c.Sites, []config.Site{
 		{Name: "shop", Databases: []config.Database{{Name: "Main", Storage: "shop"}}},
 		{Name: "1", Databases: []config.Database{{Name: "2", Storage: "1"}, {Name: "1", Storage: "2"}}},
@@ -47,7 +50,7 @@ func TestSitesMayPrecedeTheirStoragesAndShareTheirNames(t *testing.T) {
 		t.Error(d)
 	}
 	c.Sites[0].Databases[0].Storage = "missing"
-	if _, err := c.Open(t.Context(), nil); !errtype.Is[*storage.InvalidError](err) {
+	if _, err := running.Open(t.Context(), c, nil); !errtype.Is[*storage.InvalidError](err) {
 		t.Errorf("Open with a site that Load would reject: %v", err)
 	}
 }

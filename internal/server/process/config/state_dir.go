@@ -2,18 +2,14 @@ package config
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -96,31 +92,19 @@ func buildoutPart(path string) (root, part string) {
 	return "", ""
 }
 
-// Away returns the backend files that existed when the mirror last ran and are now missing, possibly
-// because their disks are not mounted. It works only on a standalone server.
-func (m *Mirror) Away() (paths []string) {
-	if !hasRecord(m.StateDir) {
+// CheckStandalone refuses to serve a mirror standalone on a machine that was a cluster host. With
+// an outdated configuration file or unit, this server and the cluster would both accept commits.
+func CheckStandalone(m *Mirror) error {
+	if !migrate.WasHost(m.StateDir) || hasRecord(m.StateDir) {
 		return nil
 	}
-	r, err := raidstorage.OpenFileRegister(m.StateDir)
-	if err != nil {
-		return nil // opening the mirror reports the error
-	}
-	defer r.Close() // nothing was written
-	record, err := r.Load(context.Background())
-	for _, v := range m.Members {
-		f, isFile := v.Kind.(*FileStorage)
-		isRecorded := isFile && err == nil && record.Identities[v.Name] == identity(v, m.StateDir)
-		if isRecorded && !mayExist(f.Path) && !mounts.IsPoint(filepath.Dir(f.Path)) {
-			paths = append(paths, f.Path)
-		}
-	}
-	return paths
+	dir := plaintext.Line(absolute(m.StateDir))
+	return &storage.InvalidError{Op: "start standalone server", Reason: fmt.Sprintf("%[1]s belongs to a host of a cluster that may be serving this mirror; use the configuration file with the <cluster> section, or, to leave the cluster permanently, stop all its hosts and run here: mv %[1]s %[1]s.cluster", dir)}
 }
 
-// explainCorruptRecord adds a remedy to an error about a corrupt or unreadable membership record: a mirror can
+// ExplainCorruptRecord adds a remedy to an error about a corrupt or unreadable membership record: a mirror can
 // start without one.
-func (m *Mirror) explainCorruptRecord(err error) error {
+func ExplainCorruptRecord(m *Mirror, err error) error {
 	var path string
 	if damage, ok := errors.AsType[*storage.CorruptError](err); ok {
 		path = damage.Storage
@@ -133,41 +117,4 @@ func (m *Mirror) explainCorruptRecord(err error) error {
 	file := absolute(path) // move only this file: the databases may be in the same directory
 	return fmt.Errorf("%w; without a membership record, the next start compares all backends and uses the log with the latest transaction; check that all disks are mounted and all servers are running, then run: mv %s %s",
 		err, plaintext.Typed(file), plaintext.Typed(file+".damaged"))
-}
-
-// makeStateDir creates the state directory if it is missing. The files in it get the permissions
-// of its lock file.
-func (m *Mirror) makeStateDir() error {
-	if !m.UseUmask {
-		return makeDir(m.StateDir, 0o700)
-	}
-	if err := makeDir(m.StateDir, 0o777); err != nil {
-		return err
-	}
-	lock, err := os.OpenFile(filepath.Join(m.StateDir, "lock"), os.O_CREATE|os.O_RDWR, 0o666)
-	if err != nil {
-		return err
-	}
-	return lock.Close()
-}
-
-// makeDir creates a directory and its missing parents with the given permissions, less the umask.
-// Each is fsynced in its parent; otherwise a crash could lose what was fsynced below it.
-func makeDir(path string, mode fs.FileMode) error {
-	err := os.Mkdir(path, mode)
-	if errors.Is(err, fs.ErrNotExist) {
-		if err := makeDir(filepath.Dir(path), mode); err != nil {
-			return err
-		}
-		err = os.Mkdir(path, mode)
-	}
-	if errors.Is(err, fs.ErrExist) {
-		if info, statErr := os.Stat(path); statErr == nil && info.IsDir() {
-			return nil
-		}
-	}
-	if err != nil {
-		return err
-	}
-	return portablefs.SyncDir(filepath.Dir(path))
 }

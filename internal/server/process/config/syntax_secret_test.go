@@ -4,7 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 func TestDollarSignDoesNotRevealASecret(t *testing.T) {
@@ -21,7 +22,7 @@ func TestDollarSignDoesNotRevealASecret(t *testing.T) {
 		"region eu-$zone":                                    "$zone",
 	} {
 		text := "<raidstorage 1>\n<mappingstorage a/>\n<backup b>\nurl s3://bucket\n" + line + "\n</backup>\n</raidstorage>\n"
-		_, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil))
+		_, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil))
 		if err == nil || strings.Contains(err.Error(), "hunter") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: error = %v, want %q and no part of the secret", line, err, want)
 		}

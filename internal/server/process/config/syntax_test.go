@@ -10,19 +10,20 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 func TestIncludedFilesAreExpandedInPlace(t *testing.T) {
 	t.Parallel()
-	path := write(t, map[string]string{
+	path := configtest.Write(t, map[string]string{
 		"zeo.conf": "%define part parts\n%include ${PART}/zeo%20server.conf\n<raidstorage main>\n" +
 			"%include parts/members.conf\nstate-dir $state\n</raidstorage>\n",
 		"parts/zeo server.conf": "<zeo>\n%include ../address.conf\n</zeo>\n",
 		"parts/members.conf":    "%define state /nowhere\n<mappingstorage 1/>\n<mappingstorage 2/>\n",
 		"address.conf":          "address 8100",
 	})
-	c, err := config.Load(path, env(nil))
+	c, err := config.Load(path, configtest.Env(nil))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,21 +36,21 @@ func TestIncludedFilesAreExpandedInPlace(t *testing.T) {
 		t.Errorf("the second member is at %v", pos)
 	}
 	// A file URL works too.
-	url := write(t, map[string]string{"zeo.conf": "%include file://" + path})
-	if _, err := config.Load(url, env(nil)); err != nil {
+	url := configtest.Write(t, map[string]string{"zeo.conf": "%include file://" + path})
+	if _, err := config.Load(url, configtest.Env(nil)); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestFaultsOfIncludesNameBothFiles(t *testing.T) {
 	t.Parallel()
-	path := write(t, map[string]string{
+	path := configtest.Write(t, map[string]string{
 		"zeo.conf": "%include a.conf\n%include http://example.org/zeo.conf\n%include $x\n%include b#c\n%include dir\n%include file://a\n%include a.conf/\n",
 		"a.conf":   "<zeo>\n%include zeo.conf\n%include missing.conf\naddress 1\nadress 1\n</zeo>\n</zeo>\n<raidstorage>\n",
 		"dir/file": "",
 	})
 	dir := filepath.Dir(path)
-	_, err := config.Load(path, env(nil))
+	_, err := config.Load(path, configtest.Env(nil))
 	all, ok := errors.AsType[*config.Error](err)
 	if !ok {
 		t.Fatal(err)
@@ -97,7 +98,7 @@ func TestReadingIsBounded(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			_, err := config.Load(write(t, c.files), env(nil))
+			_, err := config.Load(configtest.Write(t, c.files), configtest.Env(nil))
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("Load: %.1000v", err)
 			}
@@ -107,11 +108,11 @@ func TestReadingIsBounded(t *testing.T) {
 
 func TestIncludeLoopThroughASymlinkIsRejected(t *testing.T) {
 	t.Parallel()
-	path := write(t, map[string]string{"zeo.conf": "%include d/zeo.conf\n"})
+	path := configtest.Write(t, map[string]string{"zeo.conf": "%include d/zeo.conf\n"})
 	if err := os.Symlink(".", filepath.Join(filepath.Dir(path), "d")); err != nil {
 		t.Fatal(err)
 	}
-	_, err := config.Load(path, env(nil))
+	_, err := config.Load(path, configtest.Env(nil))
 	if err == nil || !strings.Contains(err.Error(), "nested more than 16 files deep") {
 		t.Errorf("Load: %v", err)
 	}
@@ -119,9 +120,9 @@ func TestIncludeLoopThroughASymlinkIsRejected(t *testing.T) {
 
 func TestHomeDirectories(t *testing.T) {
 	t.Parallel()
-	home := makeDirs(t, "db")
+	home := configtest.MakeDirs(t, "db")
 	text := "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath ~/db/Data.fs\nblob-dir ~nobody-has-this-name\n</filestorage>\n"
-	c := load(t, text, map[string]string{"HOME": home + "/"})
+	c := configtest.Load(t, text, map[string]string{"HOME": home + "/"})
 	want := &config.FileStorage{
 		Path: home + "/db/Data.fs", BlobDir: "~nobody-has-this-name", PackGC: true, PackKeepOld: true,
 	}

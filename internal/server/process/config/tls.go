@@ -142,10 +142,10 @@ func addCertificates(pool *x509.CertPool, file string) error {
 	return nil
 }
 
-// clientTLS returns the configuration for connections to the servers. Like Python's client, and
+// ZEOClientTLS returns the configuration for connections to the servers. Like Python's client, and
 // unlike crypto/tls, it accepts a certificate that has the server name only in its Common Name, as
 // is usual for hand-made ZEO certificates.
-func (z *ZEOClient) clientTLS() (*tls.Config, error) {
+func ZEOClientTLS(z *ZEOClient) (*tls.Config, error) {
 	files, err := z.TLS.load()
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"fmt"
 	"io"
 	"log"
 	"math/big"
@@ -18,7 +19,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -64,14 +67,14 @@ func (a *authority) sign(t testing.TB, dir, name string) string {
 // clientTLS parses the lines of a client's <ssl> section.
 func clientTLS(t testing.TB, lines ...string) *config.TLS {
 	t.Helper()
-	c := load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver db.example:1\n<ssl>\n"+
+	c := configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver db.example:1\n<ssl>\n"+
 		strings.Join(lines, "\n")+"\n</ssl>\n</zeoclient>\n", nil)
 	return c.Storages[0].Kind.(*config.ZEOClient).TLS
 }
 
 func TestServersAskForCertificates(t *testing.T) {
 	t.Parallel()
-	dir := makeDirs(t, "hashed")
+	dir := configtest.MakeDirs(t, "hashed")
 	ca, other := newAuthority(t, dir, "ca"), newAuthority(t, dir, "other")
 	server, client := ca.sign(t, dir, "db.example"), ca.sign(t, dir, "app.example")
 	stranger := other.sign(t, dir, "stranger.example")
@@ -85,7 +88,7 @@ func TestServersAskForCertificates(t *testing.T) {
 
 	ask := func(lines ...string) *config.TLS { return clientTLS(t, lines...) }
 	for _, authenticate := range []string{ca.file, filepath.Join(dir, "hashed")} {
-		c := load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+authenticate+
+		c := configtest.Load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+authenticate+
 			"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
 		all, err := c.Server.Listen(t.Context())
 		if err != nil {
@@ -153,7 +156,7 @@ func TestConfiguredSelfSignedCertificateIsTrusted(t *testing.T) {
 	dir := t.TempDir()
 	own := func(name string) string { return issue(t, dir, name, template(name), nil) }
 	server, client, other := own("db.example"), own("app.example"), own("other.example")
-	c := load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+client+
+	c := configtest.Load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+client+
 		"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
 	all, err := c.Server.Listen(t.Context())
 	if err != nil {
@@ -174,7 +177,7 @@ func TestConfiguredSelfSignedCertificateIsTrusted(t *testing.T) {
 
 func TestCertificatesAreCheckedWhenTheFileIsRead(t *testing.T) {
 	t.Parallel()
-	dir := makeDirs(t, "empty", "bad")
+	dir := configtest.MakeDirs(t, "empty", "bad")
 	ca := newAuthority(t, dir, "ca")
 	own := ca.sign(t, dir, "own")
 	crl, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
@@ -198,15 +201,17 @@ func TestCertificatesAreCheckedWhenTheFileIsRead(t *testing.T) {
 		"rather than a key":            "certificate " + ca.file + "\nauthenticate " + own,
 		"needs the key authenticate":   "certificate " + own,
 	} {
-		path := write(t, map[string]string{"zeo.conf": "<zeo>\naddress 1\n<ssl>\n" + lines + "\n</ssl>\n</zeo>\n<mappingstorage/>\n"})
-		_, err := config.Load(path, env(nil))
+		path := configtest.Write(t,
+			map[string]string{"zeo.conf": "<zeo>\naddress 1\n<ssl>\n" + lines + "\n</ssl>\n</zeo>\n<mappingstorage/>\n"})
+		_, err := config.Load(path, configtest.Env(nil))
 		if err == nil || !strings.Contains(err.Error(), what) || !strings.Contains(err.Error(), "zeo.conf:3: ") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	path := write(t, map[string]string{"zeo.conf": "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver /a/b\n<ssl>\ncertificate " +
+	path := configtest.Write(t, map[string]string{"zeo.conf": "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver /a/b\n<ssl>\ncertificate " +
 		own + "\n</ssl>\n</zeoclient>\n"})
-	if _, err := config.Load(path, env(nil)); err == nil || !strings.Contains(err.Error(), "zeo.conf:6: <ssl> needs the key server-hostname") {
+	if _, err := config.Load(path, configtest.Env(nil)); err == nil ||
+		!strings.Contains(err.Error(), "zeo.conf:6: <ssl> needs the key server-hostname") {
 		t.Errorf("a Unix socket: %v", err)
 	}
 	if all, err := (config.Server{TLS: &config.TLS{Certificate: own}}).Listen(t.Context()); err == nil {
@@ -238,8 +243,9 @@ func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 		}
 	}
 	replace(old.file, trusted)
-	c := load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+trusted+"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
-	listener := serve(t, c)[0]
+	c := configtest.Load(t,
+		"<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+trusted+"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
+	listener := configtest.Serve(t, c)[0]
 	connect := func(by *authority, client string) error {
 		cfg, err := clientTLS(t, "certificate "+client, "authenticate "+by.file, "server-hostname db.example").ClientConfig()
 		if err != nil {
@@ -282,8 +288,8 @@ func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 
 	port := func(certificate string) string {
 		t.Helper()
-		c := load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+certificate+"\nauthenticate "+ca.file+"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
-		_, port, _ := strings.Cut(serve(t, c)[0].Addr().String(), ":")
+		c := configtest.Load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+certificate+"\nauthenticate "+ca.file+"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
+		_, port, _ := strings.Cut(configtest.Serve(t, c)[0].Addr().String(), ":")
 		return port
 	}
 	client := "certificate " + ca.sign(t, dir, "app.example") + "\nauthenticate " + ca.file
@@ -297,8 +303,8 @@ func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 		"a name that is not among the subject alternative names": {"localhost:" + alternative, "", "add to <ssl>: server-hostname db.example"},
 		"any name with check-hostname off":                       {"localhost:" + alternative, "check-hostname off", ""},
 	} {
-		c := load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver "+test.server+"\nwait off\n<ssl>\n"+client+"\n"+test.more+"\n</ssl>\n</zeoclient>\n", nil)
-		o, err := c.Open(t.Context(), nil)
+		c := configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver "+test.server+"\nwait off\n<ssl>\n"+client+"\n"+test.more+"\n</ssl>\n</zeoclient>\n", nil)
+		o, err := running.Open(t.Context(), c, nil)
 		if err == nil {
 			o.Close()
 		}
@@ -317,7 +323,8 @@ func TestWorldReadableKeyCausesAWarning(t *testing.T) {
 		if err := os.Chmod(own, mode); err != nil {
 			t.Fatal(err)
 		}
-		c := load(t, "<zeo>\naddress 1\n<ssl>\ncertificate "+own+"\nauthenticate "+ca.file+"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
+		c := configtest.Load(t,
+			"<zeo>\naddress 1\n<ssl>\ncertificate "+own+"\nauthenticate "+ca.file+"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
 		if len(c.Warnings) != want || want > 0 && !strings.Contains(c.Warnings[0].Message, "chmod o= "+own) {
 			t.Errorf("%v: %v", mode, c.Warnings)
 		}
@@ -422,7 +429,7 @@ func TestClientsReloadCertificatesAndCAs(t *testing.T) {
 // loadEtcd loads a cluster with other keys for etcd.
 func loadEtcd(t *testing.T, keys string) (*config.Config, error) {
 	var lines []string
-	for line := range strings.Lines(clusterText()) {
+	for line := range strings.Lines(configtest.ClusterText()) {
 		if !strings.HasPrefix(strings.TrimSpace(line), "etcd ") {
 			lines = append(lines, line)
 		}
@@ -430,7 +437,7 @@ func loadEtcd(t *testing.T, keys string) (*config.Config, error) {
 			lines = append(lines, keys+"\n")
 		}
 	}
-	return loadHost(t, strings.Join(lines, ""), "one")
+	return configtest.LoadHost(t, strings.Join(lines, ""), "one")
 }
 
 func TestEtcdClientCertificateIsPresentedAndReloaded(t *testing.T) {
@@ -440,7 +447,7 @@ func TestEtcdClientCertificateIsPresentedAndReloaded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	election, err := c.Cluster.Election()
+	election, err := config.Election(c.Cluster)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -463,4 +470,53 @@ func TestEtcdCertificateMistakesAreReported(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+}
+
+func TestMirrorOfZEOClientsIsServedAsConfigured(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ca := newAuthority(t, dir, "ca")
+	server, client := ca.sign(t, dir, "localhost"), ca.sign(t, dir, "app.example")
+	socket := filepath.Join(testutil.ShortDir(t), "socket")
+	behind := configtest.Load(t, fmt.Sprintf(`<zeo>
+  address 127.0.0.1:0
+  address %s
+  <ssl>
+    certificate %s
+    authenticate %s
+  </ssl>
+</zeo>
+<mappingstorage one/>
+<mappingstorage two/>
+`, socket, server, ca.file), nil)
+	tcp := configtest.Serve(t, behind)[0].Addr()
+	front := configtest.Load(t, fmt.Sprintf(`<zeo>
+  address 127.0.0.1:0
+</zeo>
+<raidstorage main>
+  <zeoclient 1>
+    server %s
+    storage one
+    <ssl>
+      certificate %s
+      authenticate %s
+      server-hostname localhost
+    </ssl>
+  </zeoclient>
+  <zeoclient 2>
+    server %s
+    storage two
+    <ssl>
+      certificate %[2]s
+      authenticate %[3]s
+      check-hostname off
+    </ssl>
+  </zeoclient>
+</raidstorage>
+`, tcp, client, ca.file, socket), nil)
+	application := configtest.Load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver %s\nstorage main\n</zeoclient>\n",
+		configtest.Serve(t, front)[0].Addr()), nil)
+	s := configtest.Open(t, application).Storages["1"]
+	oid := configtest.Commit(t, s, "through all of it")
+	configtest.CheckData(t, s, oid, "through all of it")
 }

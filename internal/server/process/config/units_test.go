@@ -7,7 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // loadKey loads a configuration with one more line, in the section that knows its key.
@@ -18,19 +19,20 @@ func loadKey(t *testing.T, line string) (err error) {
 		lines[i] = line
 		text := fmt.Sprintf("<zeo>\naddress 127.0.0.1:1\n%s\n</zeo>\n<raidstorage>\n%s\n<zeoclient a>\nserver 127.0.0.1:2\n%s\n</zeoclient>\n"+
 			"<zeoclient b>\nserver 127.0.0.1:3\n</zeoclient>\n<backup c>\nurl /backup\n%s\n</backup>\n</raidstorage>\n", lines...)
-		if _, err = config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil)); err == nil || !strings.Contains(err.Error(), "unknown key") {
+		if _, err = config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil)); err == nil ||
+			!strings.Contains(err.Error(), "unknown key") {
 			return err
 		}
 	}
 	text := "<zeo>\naddress 127.0.0.1:1\n</zeo>\n<cluster>\netcd http://127.0.0.1:2\n" + line + "\n<host a>\naddress 127.0.0.1:3\n</host>\n</cluster>\n" +
 		"<raidstorage>\n<filestorage a>\nhost a\npath /a/Data.fs\n</filestorage>\n</raidstorage>\n"
-	_, err = config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil))
+	_, err = config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil))
 	return err
 }
 
 func TestDefaultsInTheManualAreAccepted(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../docs/reference/configuration.md")
+	page, err := os.ReadFile("../../../../docs/reference/configuration.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"context"
@@ -9,7 +9,10 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,9 +27,9 @@ func (e *RecordHereError) Error() string {
 }
 
 // Alone returns the mirrors for which this machine has the membership record of a standalone server.
-func (c *Config) Alone() (all []Storage) {
+func Alone(c *config.Config) (all []config.Storage) {
 	for _, v := range c.Storages {
-		if m, ok := v.Kind.(*Mirror); ok && hasRecord(m.StateDir) {
+		if m, ok := v.Kind.(*config.Mirror); ok && statedir.HasRecord(m.StateDir) {
 			all = append(all, v)
 		}
 	}
@@ -36,13 +39,13 @@ func (c *Config) Alone() (all []Storage) {
 // WasAdopted returns nil if this machine is already a host of the cluster, which explains why there is no
 // membership record to adopt. Otherwise it returns an error: adoption was requested, but the configured
 // state directories are not those of the standalone server.
-func (c *Config) WasAdopted() error {
+func WasAdopted(c *config.Config) error {
 	var dirs []string
-	for _, m := range mirrors(c.Storages) {
+	for _, m := range config.Mirrors(c.Storages) {
 		if migrate.WasHost(m.StateDir) {
 			return nil
 		}
-		dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
+		dirs = append(dirs, plaintext.Line(osfile.Absolute(m.StateDir)))
 	}
 	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host that has no data yet", strings.Join(dirs, ", "))}
 }
@@ -50,31 +53,31 @@ func (c *Config) WasAdopted() error {
 // Adopt moves a mirror's membership record, marks and notes from its state directory to the cluster's membership store,
 // which must not hold the record of a different mirror. If a leader has already used the record, Adopt only
 // completes the referrers and renames the local files. It moves nothing if the cluster could not start from the record.
-func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) error {
-	i := indexOf(c.Storages, mirror)
+func Adopt(ctx context.Context, c *config.Config, mirror string, to raidstorage.Register, logger *slog.Logger) error {
+	i := config.IndexOf(c.Storages, mirror)
 	if i < 0 {
 		return &storage.InvalidError{Op: "adopt", Reason: "there is no mirror " + mirror}
 	}
-	m, ok := c.Storages[i].Kind.(*Mirror)
+	m, ok := c.Storages[i].Kind.(*config.Mirror)
 	if !ok {
 		return &storage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
 	}
-	if err := migrate.CheckNoRestore(c.stateDirs()); err != nil {
+	if err := migrate.CheckNoRestore(c.StateDirs()); err != nil {
 		return err
 	}
-	standalone := m.standalone(c.Cluster.Self)
-	if err := standalone.recordNewBlobDirs(ctx, logger); err != nil {
+	standalone := asStandalone(m, c.Cluster.Self)
+	if err := recordNewBlobDirs(ctx, standalone, logger); err != nil {
 		return err
 	}
 	translate := func(record *raidstorage.Membership) error {
-		return standalone.translateIdentities(record, c.Cluster.Self)
+		return translateIdentities(standalone, record, c.Cluster.Self)
 	}
-	return m.migratingOn(c.Cluster.Self, mirror).Adopt(ctx, to, translate, logger)
+	return config.MigratingOn(m, c.Cluster.Self, mirror).Adopt(ctx, to, translate, logger)
 }
 
-// standalone returns the mirror with only the backends that a standalone server on host can have
+// asStandalone returns the mirror with only the backends that a standalone server on host can have
 // had.
-func (m *Mirror) standalone(host string) *Mirror {
+func asStandalone(m *config.Mirror, host string) *config.Mirror {
 	v := *m
 	v.Members = nil
 	for _, backend := range m.Members {
@@ -89,12 +92,12 @@ func (m *Mirror) standalone(host string) *Mirror {
 // translateIdentities rewrites the identities in record to those that the cluster uses. At least
 // one in-sync backend must still have its recorded identity. Otherwise no host could lead, because
 // the record would match none of the storages.
-func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string) error {
+func translateIdentities(m *config.Mirror, record *raidstorage.Membership, host string) error {
 	record.Identities = maps.Clone(record.Identities)
 	canLead := len(record.InSync) == 0
 	var others []string
 	for _, v := range m.Members {
-		was, now := record.Identities[v.Name], identity(v, m.StateDir)
+		was, now := record.Identities[v.Name], config.BackendIdentity(v, m.StateDir)
 		inSync := slices.Contains(record.InSync, v.Name)
 		if was != "" && was != now {
 			if inSync {
@@ -105,7 +108,7 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 		canLead = canLead || inSync
 		if was != "" {
 			v.Host = host
-			record.Identities[v.Name] = identity(v, "")
+			record.Identities[v.Name] = config.BackendIdentity(v, "")
 		}
 	}
 	if canLead {
@@ -116,14 +119,4 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 	}
 	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no backend of this host is in sync according to the membership record in %s: %s; configure one of them with its previous name and paths",
 		plaintext.Line(m.StateDir), strings.Join(others, "; "))}
-}
-
-// checkStandalone refuses to serve a mirror standalone on a machine that was a cluster host. With
-// an outdated configuration file or unit, this server and the cluster would both accept commits.
-func (m *Mirror) checkStandalone() error {
-	if !migrate.WasHost(m.StateDir) || hasRecord(m.StateDir) {
-		return nil
-	}
-	dir := plaintext.Line(absolute(m.StateDir))
-	return &storage.InvalidError{Op: "start standalone server", Reason: fmt.Sprintf("%[1]s belongs to a host of a cluster that may be serving this mirror; use the configuration file with the <cluster> section, or, to leave the cluster permanently, stop all its hosts and run here: mv %[1]s %[1]s.cluster", dir)}
 }

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"fmt"
@@ -9,20 +9,23 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // standalone returns the configuration of a standalone server, with its databases and state in dir.
 func standalone(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
-	return load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), nil)
+	return configtest.Load(t,
+		fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), nil)
 }
 
 // hosted returns the configuration that makes the same server host one of a cluster.
 func hosted(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
 	text := "<zeo>\naddress 1\n</zeo>\n<cluster>\netcd http://127.0.0.1:1\n<host one>\naddress 10.99.0.1:8200\n</host>\n</cluster>\n"
-	c, err := loadHost(t, text+fmt.Sprintf("<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), "one")
+	c, err := configtest.LoadHost(t, text+fmt.Sprintf("<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), "one")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,11 +39,11 @@ func file(dir, name, more string) string {
 // serveStandalone opens the mirror, and commits to it.
 func serveStandalone(t *testing.T, c *config.Config) raidstorage.Membership {
 	t.Helper()
-	o, err := c.Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), c, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit(t, o.Storages["main"], "x")
+	configtest.Commit(t, o.Storages["main"], "x")
 	record := o.Mirrors["main"].Status().Membership
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
@@ -50,7 +53,7 @@ func serveStandalone(t *testing.T, c *config.Config) raidstorage.Membership {
 
 func adopt(t *testing.T, c *config.Config, to raidstorage.Register) error {
 	t.Helper()
-	return c.Adopt(t.Context(), "main", to, slog.New(slog.DiscardHandler))
+	return running.Adopt(t.Context(), c, "main", to, slog.New(slog.DiscardHandler))
 }
 
 func recordOf(t *testing.T, r raidstorage.Register) raidstorage.Membership {
@@ -140,14 +143,15 @@ func TestClusterHostCannotServeStandalone(t *testing.T) {
 	if err := adopt(t, after, new(raidstorage.MemoryRegister)); err != nil {
 		t.Fatal(err)
 	}
-	if err := after.WasAdopted(); err != nil {
+	if err := running.WasAdopted(after); err != nil {
 		t.Error(err)
 	}
-	if err := hosted(t, t.TempDir(), file(dir, "a", "host one\n")).WasAdopted(); err == nil || !strings.Contains(err.Error(), "no membership record of a standalone server in ") {
+	if err := running.WasAdopted(hosted(t, t.TempDir(), file(dir, "a", "host one\n"))); err == nil ||
+		!strings.Contains(err.Error(), "no membership record of a standalone server in ") {
 		t.Errorf("with another state directory: %v", err)
 	}
 	state := filepath.Join(dir, "state")
-	if says, want := openFails(t, before), fmt.Sprintf("run here: mv %s %[1]s.cluster", state); !strings.HasSuffix(says, want) {
+	if says, want := configtest.OpenFails(t, before), fmt.Sprintf("run here: mv %s %[1]s.cluster", state); !strings.HasSuffix(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 	if err := os.Rename(state, state+".cluster"); err != nil {

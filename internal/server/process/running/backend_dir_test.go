@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"log/slog"
@@ -7,20 +7,22 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 func TestAHostCreatesItsBackendDirectoryOnlyOnce(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file, disk := filepath.Join(dir, "zeo.conf"), filepath.Join(dir, "disk")
-	text := clusterText("/srv/zeo", "$CONFIG_DIR/disk/zodb", "host one\n", "host one\ncreate-dir true\n")
+	text := configtest.ClusterText("/srv/zeo", "$CONFIG_DIR/disk/zodb", "host one\n", "host one\ncreate-dir true\n")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	start := func(host string) (warned, created bool) {
 		t.Helper()
-		opts := env(nil)
+		opts := configtest.Env(nil)
 		opts.Host = host
 		r, err := config.Check(file, opts)
 		if err != nil || len(r.Errors) > 0 {
@@ -29,7 +31,7 @@ func TestAHostCreatesItsBackendDirectoryOnlyOnce(t *testing.T) {
 		for _, w := range r.Warnings {
 			warned = warned || strings.Contains(w.Message, "mount its disk")
 		}
-		exporters, err := r.Config.Export(t.Context(), slog.New(slog.DiscardHandler))
+		exporters, err := running.Export(t.Context(), r.Config, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -58,7 +60,7 @@ func TestAHostCreatesItsBackendDirectoryOnlyOnce(t *testing.T) {
 
 func TestAFileMayDefineConfigDirItself(t *testing.T) {
 	t.Parallel()
-	cfg, err := loadHost(t, "%define config_dir /elsewhere\n"+clusterText("/srv/zeo", "$CONFIG_DIR"), "one")
+	cfg, err := configtest.LoadHost(t, "%define config_dir /elsewhere\n"+configtest.ClusterText("/srv/zeo", "$CONFIG_DIR"), "one")
 	if err != nil {
 		t.Fatal(err)
 	}

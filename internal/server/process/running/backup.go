@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"log/slog"
@@ -6,44 +6,34 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/backups"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// BackupStatus is the state of a running [Backup]. The mirror has a warning "backup-KIND" for each
-// kind of alert.
-type BackupStatus struct {
-	Name string
-	URL  string // without parameters
-	archive.Status
-}
-
 // Backups returns the status of the backups of the named mirror.
-func (o *Opened) Backups(mirror string) (all []BackupStatus) {
+func (o *Opened) Backups(mirror string) []backups.Status {
 	if s := o.current().backups[mirror]; s != nil {
-		for _, st := range s.Refresh() {
-			all = append(all, BackupStatus(st))
-		}
+		return s.Refresh()
 	}
-	return all
+	return nil
 }
 
 // backupJobs validates the backups, and starts nothing.
-func (m *Mirror) backupJobs() (all []backups.Backup, err error) {
-	tempDir := func(disks *tempdir.Disks) string { return firstResponsive(disks, m.ownTempDirs()) }
+func backupJobs(m *config.Mirror) (all []backups.Backup, err error) {
+	tempDir := func(disks *tempdir.Disks) string { return firstResponsive(disks, ownTempDirs(m)) }
 	for _, v := range m.Backups {
 		store, err := v.Store()
 		if err != nil {
 			return nil, &storage.InvalidError{Op: "backup " + v.Name, Reason: err.Error()}
 		}
-		v.Pos = Pos{} // a section that has only moved is unchanged
+		v.Pos = config.Pos{} // a section that has only moved is unchanged
 		section := struct {
-			Backup
+			config.Backup
 			dirs string
 		}{Backup: v}
 		if v.RestoreIfMissing { // only a new run records the mount points
@@ -65,16 +55,16 @@ func (m *Mirror) backupJobs() (all []backups.Backup, err error) {
 			Section:          section,
 			Options:          v.Options,
 			TempDir:          tempDir,
-			Mounts:           m.mountPoints,
+			Mounts:           func(host string) []string { return mountPoints(m, host) },
 		})
 	}
 	return all, nil
 }
 
 // mountPoints returns the mount points of the mirror's directories on a host, except of disks that hang.
-func (m *Mirror) mountPoints(host string) (points []string) {
-	for _, dir := range m.here(host).Dirs() {
-		if point, _ := withDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(points, point) {
+func mountPoints(m *config.Mirror, host string) (points []string) {
+	for _, dir := range config.OnHost(m, host).Dirs() {
+		if point, _ := config.WithDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(points, point) {
 			points = append(points, point)
 		}
 	}
@@ -82,8 +72,8 @@ func (m *Mirror) mountPoints(host string) (points []string) {
 }
 
 // prepareBackups returns the backups of a mirror that is about to be opened.
-func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*backups.Set, error) {
-	all, err := k.backupJobs()
+func (o *Opened) prepareBackups(name string, k *config.Mirror, logger *slog.Logger) (*backups.Set, error) {
+	all, err := backupJobs(k)
 	o.backups[name] = backups.NewSet(all, logger)
 	return o.backups[name], err
 }

@@ -1,14 +1,19 @@
-package config
+package running
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+)
 
 // With the old mount points, restore-if-missing would wait for a disk that is gone, and overlook the new one.
 func TestMoveRestartsOnlyTheBackupsThatRecordMountPoints(t *testing.T) {
 	t.Parallel()
 	for _, records := range []bool{false, true} {
 		section := func(path string) any {
-			m := Mirror{Members: []Storage{{Kind: &FileStorage{Path: path}}}, Backups: []Backup{{URL: "/archive", RestoreIfMissing: records}}}
-			all, err := m.backupJobs()
+			m := config.Mirror{Members: []config.Storage{{Kind: &config.FileStorage{Path: path}}},
+				Backups: []config.Backup{{URL: "/archive", RestoreIfMissing: records}}}
+			all, err := backupJobs(&m)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -1,14 +1,12 @@
-package config
+package running
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -17,13 +15,13 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // recordNewBlobDirs updates the membership record for file storages that were given a blob
 // directory, provided that no blob was ever stored. Such a backend is as up to date as before, but
 // its identity has changed, so the mirror would take it for another storage.
-func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (err error) {
+func recordNewBlobDirs(ctx context.Context, m *config.Mirror, logger *slog.Logger) (err error) {
 	r, err := raidstorage.OpenFileRegister(m.StateDir)
 	if err != nil {
 		return err
@@ -33,15 +31,15 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 	if err != nil {
 		return fmt.Errorf("membership record: %w", err)
 	}
-	got := m.backendsWithNewBlobDir(record)
-	if len(got) == 0 || m.mayHaveBlobs(record) {
+	got := backendsWithNewBlobDir(m, record)
+	if len(got) == 0 || mayHaveBlobs(m, record) {
 		return nil
 	}
 	created := make([]bool, len(got))
 	var wg sync.WaitGroup
 	for i, v := range got {
 		wg.Go(func() {
-			err := createBlobDir(ctx, v.Kind.(*FileStorage))
+			err := createBlobDir(ctx, v.Kind.(*config.FileStorage))
 			created[i] = err == nil
 			if err != nil { // the mirror can start without this backend
 				logger.Warn("cannot create blob directory", "backend", v.Name, "err", err)
@@ -55,7 +53,7 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 	record.Reason = "blob directory added before the first blob:"
 	for i, v := range got {
 		if created[i] {
-			record.Identities[v.Name] = identity(v, m.StateDir)
+			record.Identities[v.Name] = config.BackendIdentity(v, m.StateDir)
 			record.Reason += " " + v.Name
 		}
 	}
@@ -76,30 +74,30 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 
 // backendsWithNewBlobDir returns the backends whose recorded identity is the same file without a
 // blob directory.
-func (m *Mirror) backendsWithNewBlobDir(record raidstorage.Membership) []Storage {
-	return slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool {
-		f, ok := v.Kind.(*FileStorage)
+func backendsWithNewBlobDir(m *config.Mirror, record raidstorage.Membership) []config.Storage {
+	return slices.DeleteFunc(slices.Clone(m.Members), func(v config.Storage) bool {
+		f, ok := v.Kind.(*config.FileStorage)
 		if !ok || f.BlobDir == "" {
 			return true
 		}
 		before := *f
 		before.BlobDir = ""
-		return record.Identities[v.Name] != identity(Storage{Kind: &before}, m.StateDir)
+		return record.Identities[v.Name] != config.BackendIdentity(config.Storage{Kind: &before}, m.StateDir)
 	})
 }
 
 // mayHaveBlobs reports whether a backend has a blob, or may have blobs on a disk that is not
 // mounted.
-func (m *Mirror) mayHaveBlobs(record raidstorage.Membership) bool {
-	return slices.ContainsFunc(m.Members, func(v Storage) bool {
-		f, ok := v.Kind.(*FileStorage)
+func mayHaveBlobs(m *config.Mirror, record raidstorage.Membership) bool {
+	return slices.ContainsFunc(m.Members, func(v config.Storage) bool {
+		f, ok := v.Kind.(*config.FileStorage)
 		if !ok {
 			return true // the blobs of a ZEO server cannot be inspected
 		}
 		if f.BlobDir == "" {
 			return false
 		}
-		if record.Identities[v.Name] == identity(v, m.StateDir) && slices.Contains(record.InSync, v.Name) {
+		if record.Identities[v.Name] == config.BackendIdentity(v, m.StateDir) && slices.Contains(record.InSync, v.Name) {
 			if unused, err := blobdir.IsNew(f.BlobDir); unused || err != nil {
 				return true
 			}
@@ -122,36 +120,10 @@ func hasBlob(dir string) bool {
 }
 
 // createBlobDir creates the blob directory of an existing file by opening the storage.
-func createBlobDir(ctx context.Context, f *FileStorage) error {
+func createBlobDir(ctx context.Context, f *config.FileStorage) error {
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir, UseUmask: f.UseUmask})
 	if err != nil {
 		return err
 	}
 	return s.Close()
-}
-
-// checkBlobSettings rejects a mirror in which only some file storages have a blob directory. The
-// first blob would degrade the others, long after startup.
-func (m *Mirror) checkBlobSettings() error {
-	with := ""
-	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir != "" {
-			with = cmp.Or(with, v.Name)
-		}
-	}
-	var missing []string
-	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir == "" && with != "" {
-			place := ""
-			if v.Pos.Line > 0 {
-				place = fmt.Sprintf(" in the section of %s:%d", v.Pos.File, v.Pos.Line)
-			}
-			missing = append(missing, fmt.Sprintf("backend %s has no blob-dir, but backend %s has one; add the line \"blob-dir %s\"%s",
-				v.Name, with, filepath.Join(filepath.Dir(f.Path), "blobs-"+v.Name), place))
-		}
-	}
-	if missing != nil {
-		return &storage.InvalidError{Op: "configuration", Reason: strings.Join(missing, "; ")}
-	}
-	return nil
 }

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"context"
@@ -13,6 +13,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // mixedBlobs creates a mirror as the first release served it. Of its three files, only those in
@@ -37,7 +39,7 @@ func mixedBlobs(t *testing.T, dir string, with ...string) (file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit(t, m, "kept")
+	configtest.Commit(t, m, "kept")
 	if err := m.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +51,7 @@ func TestAddingTheSuggestedBlobDirsFixesStartup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := mixedBlobs(t, dir, "a")
-	o, err := load(t, text, nil).Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), configtest.Load(t, text, nil), nil)
 	if err == nil {
 		o.Close()
 		t.Fatal("a mirror without a place for its blobs was opened")
@@ -67,7 +69,7 @@ func TestAddingTheSuggestedBlobDirsFixesStartup(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "blobs-b")); err != nil {
 		t.Fatal(err)
 	}
-	o = open(t, load(t, strings.Replace(text, "<filestorage a>", "auto-recover off\n <filestorage a>", 1), nil))
+	o = configtest.Open(t, configtest.Load(t, strings.Replace(text, "<filestorage a>", "auto-recover off\n <filestorage a>", 1), nil))
 	if in := o.Mirrors["main"].Status().Membership.InSync; !slices.Equal(in, []string{"a", "c"}) {
 		t.Errorf("without the blob directory of b in sync are %v", in)
 	}
@@ -94,7 +96,7 @@ func TestBackendWithANewBlobDirIsNotInSyncIfOthersHaveBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	text = strings.Replace(text, "<filestorage c>\n", "auto-recover off\n<filestorage c>\n blob-dir "+dir+"/c-blobs\n", 1)
-	o := open(t, load(t, text, nil))
+	o := configtest.Open(t, configtest.Load(t, text, nil))
 	if in := o.Mirrors["main"].Status().Membership.InSync; !slices.Equal(in, []string{"a", "b"}) {
 		t.Errorf("in sync are %v", in)
 	}
@@ -103,7 +105,7 @@ func TestBackendWithANewBlobDirIsNotInSyncIfOthersHaveBlobs(t *testing.T) {
 // wantOptimal opens the configured mirror, which must have all backends in sync immediately.
 func wantOptimal(t *testing.T, text string) {
 	t.Helper()
-	o, err := load(t, text, nil).Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), configtest.Load(t, text, nil), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,8 +122,9 @@ func TestReloadOfAKeyOfAllBackendsAdvisesARestartThatWorks(t *testing.T) {
 	for _, key := range []string{"pack-gc false", "pack-keep-old false", "blob-dir $1-blobs"} {
 		text := mixedBlobs(t, t.TempDir())
 		edited := regexp.MustCompile(`path (.*)\.fs`).ReplaceAllString(text, "$0\n"+key)
-		o := open(t, load(t, text, nil))
-		if _, err := o.Reload(t.Context(), load(t, text, nil), load(t, edited, nil), nil, false); !isInvalid(err) || !strings.Contains(err.Error(), "requires a restart") {
+		o := configtest.Open(t, configtest.Load(t, text, nil))
+		if _, err := o.Reload(t.Context(), configtest.Load(t, text, nil), configtest.Load(t, edited, nil), nil, false); !isInvalid(err) ||
+			!strings.Contains(err.Error(), "requires a restart") {
 			t.Errorf("%s: Reload returned %v", key, err)
 		}
 		if err := o.Close(); err != nil {
@@ -135,13 +138,14 @@ func TestReloadOfAKeyOfAllBackendsAdvisesARestartThatWorks(t *testing.T) {
 func TestReloadThatMovesAllBlobDirsAdvisesSteps(t *testing.T) {
 	t.Parallel()
 	text := mixedBlobs(t, t.TempDir(), "a", "b", "c")
-	before := load(t, text, nil)
-	o := open(t, before)
-	_, err := o.Reload(t.Context(), before, load(t, strings.ReplaceAll(text, "-blobs", "-moved"), nil), nil, false)
+	before := configtest.Load(t, text, nil)
+	o := configtest.Open(t, before)
+	_, err := o.Reload(t.Context(), before, configtest.Load(t, strings.ReplaceAll(text, "-blobs", "-moved"), nil), nil, false)
 	if hinted, ok := err.(interface{ Hint() string }); !ok || !strings.Contains(hinted.Hint(), "one backend per reload") {
 		t.Errorf("Reload returned %v", err)
 	}
-	if _, err := o.Reload(t.Context(), before, load(t, strings.Replace(text, "-blobs", "-moved", 1), nil), nil, false); err != nil {
+	oneMoved := configtest.Load(t, strings.Replace(text, "-blobs", "-moved", 1), nil)
+	if _, err := o.Reload(t.Context(), before, oneMoved, nil, false); err != nil {
 		t.Errorf("the first step: %v", err)
 	}
 }

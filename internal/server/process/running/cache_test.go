@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"bytes"
@@ -8,8 +8,10 @@ import (
 	"os"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -21,7 +23,7 @@ func TestManyMirrorsDivideTheDefaultCacheMemory(t *testing.T) {
 	for i := range 16 {
 		text += fmt.Sprintf("<raidstorage m%d>\n<mappingstorage a/>\n</raidstorage>\n", i)
 	}
-	for _, s := range load(t, text, nil).Storages {
+	for _, s := range configtest.Load(t, text, nil).Storages {
 		want := int64(16 << 20)
 		if s.Name == "large" {
 			want = 1 << 30
@@ -36,12 +38,12 @@ func TestExportedBackendsHaveACache(t *testing.T) {
 	t.Parallel()
 	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
 	c := hosted(t, dir, file(dir, "a", "host one\n"))
-	exporters, err := c.Export(t.Context(), logger)
+	exporters, err := running.Export(t.Context(), c, logger)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer exporters["main/a"].Close()
-	o, err := c.OpenTerm(t.Context(), new(oneTerm), exporters, logger, opening.Start{})
+	o, err := running.OpenTerm(t.Context(), c, new(oneTerm), exporters, logger, opening.Start{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +52,7 @@ func TestExportedBackendsHaveACache(t *testing.T) {
 	storagetest.Commit(t, m, map[storage.OID]string{1: "cached"})
 	mirrorfixture.WantData(t, m, 1, "cached")
 
-	path := mirrorOf(c).Members[0].Kind.(*config.FileStorage).Path
+	path := configtest.MirrorOf(c).Members[0].Kind.(*config.FileStorage).Path
 	data, readErr := os.ReadFile(path)
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err := errors.Join(readErr, err); err != nil {

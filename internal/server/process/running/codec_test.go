@@ -1,11 +1,12 @@
-package config_test
+package running_test
 
 import (
 	"os"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -18,7 +19,7 @@ func TestServerStartsOnRecordsThatItsClientsHaveEncoded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := open(t, c)
+	o := configtest.Open(t, c)
 	storagetest.Transact(t, o.Storages["main"], storage.Meta{}, func(txn storage.Txn) error {
 		return txn.Store(t.Context(), 0, 0, []byte(record))
 	})
@@ -28,7 +29,7 @@ func TestServerStartsOnRecordsThatItsClientsHaveEncoded(t *testing.T) {
 	if err := os.RemoveAll(c.Storages[0].Kind.(*config.Mirror).StateDir); err != nil {
 		t.Fatal(err)
 	}
-	if r, err := storage.Load(t.Context(), open(t, c).Storages["main"], 0); err != nil || string(r.Data) != record {
+	if r, err := storage.Load(t.Context(), configtest.Open(t, c).Storages["main"], 0); err != nil || string(r.Data) != record {
 		t.Errorf("got %q, %v", r.Data, err)
 	}
 }

@@ -1,4 +1,4 @@
-package config
+package running
 
 // A reload adds mirrors in two steps. They open apart from the served ones, which can take long, and then join them.
 // In a cluster they are closed instead, and the next term opens all.
@@ -14,15 +14,16 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // OpenApart opens the mirrors of c that o lacks, and does not change o. The result has only Storages. They have no
 // backups or scheduled packs, and an interrupted pack waits. The caller must close the result, or pass it to Join.
-// exporters is as for [Config.OpenTerm], or nil on a standalone server.
-func (privateAPI) OpenApart(ctx context.Context, o *Opened, c *Config, exporters map[string]*remote.Exporter, logger *slog.Logger,
-	start opening.Start,
+// exporters is as for [OpenTerm], or nil on a standalone server.
+func (o *Opened) OpenApart(
+	ctx context.Context, c *config.Config, exporters map[string]*remote.Exporter, logger *slog.Logger, start opening.Start,
 ) (*Opened, error) {
-	if err := errors.Join(c.checkSites(), c.checkBackupLinks()); err != nil {
+	if err := errors.Join(c.CheckSites(), c.CheckBackupLinks()); err != nil {
 		return nil, err
 	}
 	apart, added := newOpened(o.term, exporters), o.lacking(c)
@@ -37,14 +38,14 @@ func (privateAPI) OpenApart(ctx context.Context, o *Opened, c *Config, exporters
 	return apart, nil
 }
 
-func (o *Opened) lacking(c *Config) []Storage {
+func (o *Opened) lacking(c *config.Config) []config.Storage {
 	served := o.current().storages
-	return slices.DeleteFunc(slices.Clone(c.Storages), func(v Storage) bool { return served[v.Name] != nil })
+	return slices.DeleteFunc(slices.Clone(c.Storages), func(v config.Storage) bool { return served[v.Name] != nil })
 }
 
 // Join moves the result of OpenApart into o, which is standalone, and starts the jobs of those mirrors. It has the
 // precondition of [Opened.CloseMirrors]. After an error, the caller must close them in o, and call Forget.
-func (privateAPI) Join(ctx context.Context, o, apart *Opened, c *Config, logger *slog.Logger) error {
+func (o *Opened) Join(ctx context.Context, apart *Opened, c *config.Config, logger *slog.Logger) error {
 	added := o.lacking(c)
 	o.storages = append(o.storages, apart.storages...)
 	o.locks = append(o.locks, apart.locks...)
@@ -69,7 +70,7 @@ func (privateAPI) Join(ctx context.Context, o, apart *Opened, c *Config, logger 
 
 // Forget drops closed mirrors from o, and gives it the sites of c, which lacks them. It has the precondition of
 // [Opened.CloseMirrors].
-func (privateAPI) Forget(o *Opened, c *Config, names []string) {
+func (o *Opened) Forget(c *config.Config, names []string) {
 	o.cloneMaps()
 	for _, name := range names {
 		delete(o.Storages, name)

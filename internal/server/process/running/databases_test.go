@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"context"
@@ -8,21 +8,21 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // openOther opens the mirror "other" apart from the served one. join adds it.
-func (r *restarts) openOther() (apart *config.Opened, join func(context.Context) error) {
-	private, logger := opening.Private[*config.Opened](), slog.New(slog.DiscardHandler)
+func (r *restarts) openOther() (apart *running.Opened, join func(context.Context) error) {
+	logger := slog.New(slog.DiscardHandler)
 	c := siblingSections(r.T, r.dir, r.packed, durableMirror("other"))
-	apart, err := private.OpenApart(r.Context(), r.Opened, c, nil, logger, opening.Start{})
+	apart, err := r.Opened.OpenApart(r.Context(), c, nil, logger, opening.Start{})
 	r.must(err)
-	return apart, func(ctx context.Context) error { return private.Join(ctx, r.Opened, apart, c, logger) }
+	return apart, func(ctx context.Context) error { return r.Opened.Join(ctx, apart, c, logger) }
 }
 
 func TestPacksRespectTheReferencesOfAnAddedMirror(t *testing.T) {
@@ -64,7 +64,7 @@ func TestMirrorThatCannotJoinNamesTheStorageWithTheStuckVote(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	err = join(ctx)
-	if cause, ok := errors.AsType[*opening.StorageError](err); !ok || cause.Name != "packed" {
+	if cause, ok := errors.AsType[*running.StorageError](err); !ok || cause.Name != "packed" {
 		t.Errorf("got %v, want an error of storage packed", err)
 	}
 }

@@ -1,12 +1,13 @@
 //go:build long && linux
 
-package config
+package running
 
 import (
 	"errors"
 	"path/filepath"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
 )
 
@@ -14,10 +15,10 @@ import (
 func TestCreatedDirectoriesAndTheirMarkerAreDurable(t *testing.T) {
 	fsynctest.Run(t, func(disk *fsynctest.Disk) {
 		dir := t.TempDir()
-		m := &Mirror{StateDir: filepath.Join(dir, "var", "state")}
-		backend := Storage{Name: "a", Kind: &FileStorage{Path: filepath.Join(dir, "disk", "a", "Data.fs"), CreateDir: true}}
+		m := &config.Mirror{StateDir: filepath.Join(dir, "var", "state")}
+		backend := config.Storage{Name: "a", Kind: &config.FileStorage{Path: filepath.Join(dir, "disk", "a", "Data.fs"), CreateDir: true}}
 		disk.Watch(dir)
-		if err := errors.Join(m.makeStateDir(), m.createBackendDir(backend)); err != nil {
+		if err := errors.Join(makeStateDir(m), createBackendDir(m, backend)); err != nil {
 			t.Fatal(err)
 		}
 		disk.WantOrder("create disk/a", "create var/state/a.created")

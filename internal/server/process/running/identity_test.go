@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"path/filepath"
@@ -6,7 +6,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // The status shows a backend's location for operators, and the membership record uses a separate
@@ -26,7 +27,7 @@ func TestBackendLocationIsSeparateFromItsIdentity(t *testing.T) {
   </mappingstorage>
 </raidstorage>`
 	got := make(map[string]string)
-	for _, b := range open(t, load(t, text, nil)).Mirrors["main"].Status().Backends {
+	for _, b := range configtest.Open(t, configtest.Load(t, text, nil)).Mirrors["main"].Status().Backends {
 		got[b.Name] = b.Place
 	}
 	if diff := cmp.Diff(got, map[string]string{"file": filepath.Join(dir, "Data.fs"), "memory": "in memory"}); diff != "" {

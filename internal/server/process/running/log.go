@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"context"
@@ -12,9 +12,11 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -24,13 +26,13 @@ type LogOutput struct {
 	syslogs []*syslogConn
 }
 
-// Logger opens the destinations of the log. stdout and stderr are the writers for the paths STDOUT and
+// OpenLog opens the destinations of the log. stdout and stderr are the writers for the paths STDOUT and
 // STDERR. The caller must close the [LogOutput] when it has finished logging. If the disk of a log file hangs,
 // its messages go to stderr until the file is open.
-func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) {
+func OpenLog(l config.Log, stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) {
 	files := l.Files
 	if len(files)+len(l.Syslogs) == 0 {
-		files = []LogFile{{Path: "STDERR", Level: allLevels}}
+		files = []config.LogFile{{Path: "STDERR", Level: config.AllLevels}}
 	}
 	out := &LogOutput{}
 	stdout, stderr = logwriter.New(stdout), logwriter.New(stderr)
@@ -67,8 +69,8 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 }
 
 // backendLogger returns the logger for the storage of backend v.
-func backendLogger(logger *slog.Logger, v Storage) *slog.Logger {
-	if _, isMirror := v.Kind.(*Mirror); isMirror { // its records name its own backends
+func backendLogger(logger *slog.Logger, v config.Storage) *slog.Logger {
+	if _, isMirror := v.Kind.(*config.Mirror); isMirror { // its records name its own backends
 		return logger.With("nested", v.Name)
 	}
 	return cmdline.WithBackend(logger, v.Name)
@@ -97,7 +99,7 @@ func (o *LogOutput) Close() error {
 
 // rotatingFile is a log file that is rotated by size.
 type rotatingFile struct {
-	cfg    LogFile
+	cfg    config.LogFile
 	stderr io.Writer // receives the lines until opened is set
 	opened atomic.Bool
 	guard  *diskguard.Guard // for reopening and closing
@@ -107,7 +109,7 @@ type rotatingFile struct {
 	size   int64
 }
 
-func openRotating(cfg LogFile, disk *fileproc.Process, stderr io.Writer) (*rotatingFile, error) {
+func openRotating(cfg config.LogFile, disk *fileproc.Process, stderr io.Writer) (*rotatingFile, error) {
 	f := &rotatingFile{cfg: cfg, stderr: stderr, disk: disk, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
 	err := f.guard.Do(context.Background(), diskguard.OptionalTimeout, func() error {
 		f.slot <- struct{}{}
@@ -116,7 +118,7 @@ func openRotating(cfg LogFile, disk *fileproc.Process, stderr io.Writer) (*rotat
 		f.opened.Store(err == nil)
 		return err
 	})
-	if isHung(err) {
+	if errtype.Is[*diskguard.HungError](err) {
 		fmt.Fprintf(stderr, "%v; logging to standard error until the file is open\n", err)
 		return f, nil
 	}
@@ -209,28 +211,10 @@ func (f *rotatingFile) close() error {
 	return err
 }
 
-// SyslogTarget is one <syslog> of the <eventlog>.
-type SyslogTarget struct {
-	Address  Address // a UDP address, or the path of a Unix socket such as /dev/log
-	Facility string  // in lower case, as "daemon"
-	Level    slog.Level
-}
-
-// facilities maps ZConfig's facility names to priorities.
-func facilities() map[string]syslog.Priority {
-	return map[string]syslog.Priority{
-		"kern": syslog.LOG_KERN, "user": syslog.LOG_USER, "mail": syslog.LOG_MAIL, "daemon": syslog.LOG_DAEMON,
-		"auth": syslog.LOG_AUTH, "syslog": syslog.LOG_SYSLOG, "lpr": syslog.LOG_LPR, "news": syslog.LOG_NEWS,
-		"uucp": syslog.LOG_UUCP, "cron": syslog.LOG_CRON, "authpriv": syslog.LOG_AUTHPRIV, "ftp": syslog.LOG_FTP,
-		"local0": syslog.LOG_LOCAL0, "local1": syslog.LOG_LOCAL1, "local2": syslog.LOG_LOCAL2, "local3": syslog.LOG_LOCAL3,
-		"local4": syslog.LOG_LOCAL4, "local5": syslog.LOG_LOCAL5, "local6": syslog.LOG_LOCAL6, "local7": syslog.LOG_LOCAL7,
-	}
-}
-
 // syslogConn is a connection to syslog. It is dialed at the first message, because syslog may start
 // after this server.
 type syslogConn struct {
-	target SyslogTarget
+	target config.SyslogTarget
 	mu     sync.Mutex
 	writer *syslog.Writer // nil before the first message; it reconnects by itself
 }
@@ -245,7 +229,7 @@ func (c *syslogConn) open() (*syslog.Writer, error) {
 	if c.target.Address.Path != "" {
 		network = "unixgram"
 	}
-	w, err := syslog.Dial(network, c.target.Address.String(), facilities()[c.target.Facility]|syslog.LOG_INFO, "zeoraid")
+	w, err := syslog.Dial(network, c.target.Address.String(), config.Facilities()[c.target.Facility]|syslog.LOG_INFO, "zeoraid")
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,6 @@
 //go:build long
 
-package config_test
+package running_test
 
 import (
 	"bufio"
@@ -11,7 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -22,7 +23,7 @@ func TestLogFileThatHangsAtTheStartIsUsedOnceItOpens(t *testing.T) {
 		t.Fatal(err)
 	}
 	var stderr testutil.Buffer
-	logger, output, err := config.Log{Files: []config.LogFile{{Path: path}}}.Logger(&stderr, &stderr)
+	logger, output, err := running.OpenLog(config.Log{Files: []config.LogFile{{Path: path}}}, &stderr, &stderr)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"bytes"
@@ -13,7 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -30,10 +32,10 @@ func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 	t.Parallel()
 	var stdout, stderr bytes.Buffer
 	path := filepath.Join(t.TempDir(), "log")
-	logger, out, err := config.Log{Level: slog.LevelInfo, Files: []config.LogFile{
+	logger, out, err := running.OpenLog(config.Log{Level: slog.LevelInfo, Files: []config.LogFile{
 		{Path: "STDOUT", Level: slog.LevelWarn, JSON: true},
 		{Path: path, Level: slog.LevelDebug},
-	}}.Logger(&stdout, &stderr)
+	}}, &stdout, &stderr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +55,7 @@ func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 	if stderr.Len() != 0 {
 		t.Errorf("STDERR got %s", stderr.String())
 	}
-	logger, _, err = config.Log{}.Logger(&stdout, &stderr)
+	logger, _, err = running.OpenLog(config.Log{}, &stdout, &stderr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +64,7 @@ func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 		t.Errorf("STDERR got %s", stderr.String())
 	}
 	bad := config.Log{Files: []config.LogFile{{Path: path}, {Path: filepath.Join(path, "x")}}}
-	if _, _, err := bad.Logger(&stdout, &stderr); err == nil {
+	if _, _, err := running.OpenLog(bad, &stdout, &stderr); err == nil {
 		t.Error("a log below a file was opened")
 	}
 }
@@ -74,7 +76,7 @@ func TestLogsRotateAndReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 50, OldFiles: 2}}}
-	logger, out, err := cfg.Logger(nil, nil)
+	logger, out, err := running.OpenLog(cfg, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,7 +116,7 @@ func TestLogsRotateAndReopen(t *testing.T) {
 // existing logs away. The test is not parallel, because it prevents the process from opening files.
 func TestFailedLogRotationKeepsTheOldLogs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
-	logger, out, err := config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}.Logger(nil, nil)
+	logger, out, err := running.OpenLog(config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,8 +170,8 @@ func withoutFiles(t *testing.T, do func()) {
 func TestTheLogGoesToSyslog(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(testutil.ShortDir(t), "log")
-	c := load(t, "<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n<eventlog>\nlevel debug\n<syslog>\naddress "+path+"\nfacility local3\nlevel info\n</syslog>\n</eventlog>\n", nil)
-	logger, out, err := c.Log.Logger(io.Discard, io.Discard)
+	c := configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n<eventlog>\nlevel debug\n<syslog>\naddress "+path+"\nfacility local3\nlevel info\n</syslog>\n</eventlog>\n", nil)
+	logger, out, err := running.OpenLog(c.Log, io.Discard, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}

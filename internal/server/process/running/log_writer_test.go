@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"strings"
@@ -6,7 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // hungLog blocks writes until resume is closed.
@@ -23,7 +24,7 @@ func (l *hungLog) Write(p []byte) (int, error) {
 func TestLogThatHangsDelaysOneMessageAndKeepsABoundedBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to := &hungLog{resume: make(chan struct{})}
-		logger, output, err := config.Log{}.Logger(to, to)
+		logger, output, err := running.OpenLog(config.Log{}, to, to)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,6 +1,6 @@
 //go:build long
 
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -13,8 +13,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // twoDisks is a standalone server whose backends first and second have a directory each.
@@ -56,10 +58,10 @@ func (d twoDisks) unmountFirst() (mount func()) {
 }
 
 // outdateSecond disables that backend, commits "latest" without it, and stops the server.
-func (d twoDisks) outdateSecond(o *config.Opened) raidstorage.OID {
-	commit(d, o.Storages["main"], "old")
+func (d twoDisks) outdateSecond(o *running.Opened) raidstorage.OID {
+	configtest.Commit(d, o.Storages["main"], "old")
 	d.must(o.Mirrors["main"].Disable(d.Context(), "second", "test"))
-	oid := commit(d, o.Storages["main"], "latest")
+	oid := configtest.Commit(d, o.Storages["main"], "latest")
 	d.must(o.Close())
 	return oid
 }
@@ -68,7 +70,7 @@ func (d twoDisks) outdateSecond(o *config.Opened) raidstorage.OID {
 func (d twoDisks) refusal(c *config.Config) string {
 	d.Helper()
 	c.Storages[0].Kind.(*config.Mirror).Timeouts.Open = 2 * time.Second
-	return openFails(d.T, c)
+	return configtest.OpenFails(d.T, c)
 }
 
 func (d twoDisks) wantRefused(c *config.Config) {
@@ -82,12 +84,12 @@ func (d twoDisks) wantRefused(c *config.Config) {
 // The system disk is lost, and the disk with the latest commits is not mounted. Clients must not get the outdated backend (rule S3).
 func TestServerWithoutItsStateWaitsForAnUnmountedDisk(t *testing.T) {
 	d := newTwoDisks(t)
-	oid := d.outdateSecond(open(t, d.both()))
+	oid := d.outdateSecond(configtest.Open(t, d.both()))
 	d.loseState()
 	mount := d.unmountFirst()
 	d.wantRefused(d.both())
 	mount()
-	checkData(t, open(t, d.both()).Storages["main"], oid, "latest")
+	configtest.CheckData(t, configtest.Open(t, d.both()).Storages["main"], oid, "latest")
 }
 
 func TestCheckAnnouncesTheRefusalOfAnEmptyBackend(t *testing.T) {
@@ -95,29 +97,29 @@ func TestCheckAnnouncesTheRefusalOfAnEmptyBackend(t *testing.T) {
 	serveStandalone(t, d.with(d.backend("first", "")))
 	const announced = "the first start needs -force"
 	mirror := fmt.Sprintf("<raidstorage main>\nstate-dir %s/state\n%s%s</raidstorage>\n", d.dir, d.backend("first", ""), d.backend("second", ""))
-	if got := warningsOf(t, d.dir, mirror); strings.Contains(got, announced) {
+	if got := configtest.WarningsOf(t, d.dir, mirror); strings.Contains(got, announced) {
 		t.Errorf("with the record: %s", got)
 	}
 	d.loseState()
-	if got := warningsOf(t, d.dir, mirror); !strings.Contains(got, announced) {
+	if got := configtest.WarningsOf(t, d.dir, mirror); !strings.Contains(got, announced) {
 		t.Errorf("without the record: %s", got)
 	}
 	d.must(os.Remove(d.dir + "/first/first.fs.notes"))
-	if got := warningsOf(t, d.dir, mirror); strings.Contains(got, announced) {
+	if got := configtest.WarningsOf(t, d.dir, mirror); strings.Contains(got, announced) {
 		t.Errorf("at a first migration: %s", got)
 	}
 }
 
 func TestFileOfARefusedFirstStartHasBelongedToNoMirror(t *testing.T) {
 	d := newTwoDisks(t)
-	o := open(t, load(t, "<zeo>\naddress 1\n</zeo>\n"+d.backend("first", ""), nil))
-	oid := commit(t, o.Storages["first"], "moved in")
+	o := configtest.Open(t, configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n"+d.backend("first", ""), nil))
+	oid := configtest.Commit(t, o.Storages["first"], "moved in")
 	d.must(o.Close(), os.Remove(d.dir+"/second"))
 	if says := d.refusal(d.both()); !strings.Contains(says, "mkdir") {
 		t.Fatal(says)
 	}
 	d.must(os.Mkdir(d.dir+"/second", 0o700))
-	checkData(t, open(t, d.both()).Storages["main"], oid, "moved in")
+	configtest.CheckData(t, configtest.Open(t, d.both()).Storages["main"], oid, "moved in")
 }
 
 func TestEmptyBackendsThatCannotHaveTheLatestCommitsRefuseNoStart(t *testing.T) {
@@ -149,7 +151,7 @@ func TestAutomaticRestoreStartsBesideTheNotesOfTheLostFile(t *testing.T) {
 	d.loseState()
 	d.unmountFirst()
 	start := opening.Start{Origins: map[string]opening.Origin{"main": {}}}
-	o, err := opening.Private[*config.Opened]().Open(t.Context(), d.both(), nil, start)
+	o, err := running.OpenWithStart(t.Context(), d.both(), nil, start)
 	d.must(err)
 	d.must(o.Close())
 }
@@ -159,7 +161,7 @@ func TestForcedStartWithoutStateFillsTheNewDisk(t *testing.T) {
 	serveStandalone(t, d.both())
 	d.loseState()
 	d.unmountFirst()
-	o := open(t, d.both().Trusting(func(*config.Mirror) []string { return []string{"second"} }))
+	o := configtest.Open(t, d.both().Trusting(func(*config.Mirror) []string { return []string{"second"} }))
 	d.must(o.Mirrors["main"].Recover(t.Context(), "first"))
 }
 
@@ -167,7 +169,7 @@ func TestDiskCanBeReplacedAfterAStartWithoutState(t *testing.T) {
 	d := newTwoDisks(t)
 	serveStandalone(t, d.both())
 	d.loseState()
-	m := open(t, d.both()).Mirrors["main"]
+	m := configtest.Open(t, d.both()).Mirrors["main"]
 	d.must(m.Disable(t.Context(), "first", "test"))
 	d.unmountFirst()
 	d.must(m.Recover(t.Context(), "first"))
@@ -176,7 +178,7 @@ func TestDiskCanBeReplacedAfterAStartWithoutState(t *testing.T) {
 func TestBackendThatAReloadHasAddedShowsThatItHasBelongedToAMirror(t *testing.T) {
 	d := newTwoDisks(t)
 	before := d.with(d.backend("first", ""))
-	o := open(t, before)
+	o := configtest.Open(t, before)
 	_, err := o.Reload(t.Context(), before, d.both(), nil, false)
 	d.must(err, o.Mirrors["main"].Recover(t.Context(), "second"))
 	d.outdateSecond(o)
@@ -195,17 +197,18 @@ func TestServerWithoutItsStateWaitsForAnEmptyZEOBackend(t *testing.T) {
 
 func TestClusterTakesAUsedFileBesideAnEmptyBackend(t *testing.T) {
 	d := newTwoDisks(t)
-	o := open(t, d.with(d.backend("first", "")))
-	oid := commit(t, o.Storages["main"], "used")
+	o := configtest.Open(t, d.with(d.backend("first", "")))
+	oid := configtest.Commit(t, o.Storages["main"], "used")
 	d.must(o.Close())
 	d.loseState()
 	host := hosted(t, d.dir, d.backend("first", "host one\n")+d.backend("second", "host one\n"))
-	exporters, err := host.Export(t.Context(), slog.New(slog.DiscardHandler))
+	exporters, err := running.Export(t.Context(), host, slog.New(slog.DiscardHandler))
 	d.must(err)
 	defer func() { d.must(exporters["main/first"].Close(), exporters["main/second"].Close()) }()
-	o, err = host.OpenTerm(t.Context(), &storeTerm{store: new(clusterStore)}, exporters, slog.New(slog.DiscardHandler), opening.Start{})
+	o, err = running.OpenTerm(t.Context(), host, &storeTerm{store: new(clusterStore)}, exporters, slog.New(slog.DiscardHandler),
+		opening.Start{})
 	d.must(err)
-	checkData(t, o.Storages["main"], oid, "used")
+	configtest.CheckData(t, o.Storages["main"], oid, "used")
 	d.must(o.Close())
 }
 

@@ -1,9 +1,11 @@
-package config_test
+package running_test
 
 import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -12,9 +14,10 @@ func TestAMirrorWithAZEOBackendRefusesToPackAwayARecordThatIsNoPickle(t *testing
 	t.Parallel()
 	dir, address := t.TempDir(), serveMemory(t)
 	section := func(keys string) string {
-		return mirrorSection("main", keys, "state-dir $CONFIG_DIR/state\n<zeoclient b>\nserver "+address+"\n"+keys+"\n</zeoclient>")
+		return configtest.MirrorSection("main", keys,
+			"state-dir $CONFIG_DIR/state\n<zeoclient b>\nserver "+address+"\n"+keys+"\n</zeoclient>")
 	}
-	o, err := siblingSections(t, dir, section("")).Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), siblingSections(t, dir, section("")), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +29,7 @@ func TestAMirrorWithAZEOBackendRefusesToPackAwayARecordThatIsNoPickle(t *testing
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if !survivesPack(t, open(t, siblingSections(t, dir, section("pack-gc false"))).Storages["main"]) {
+	if !survivesPack(t, configtest.Open(t, siblingSections(t, dir, section("pack-gc false"))).Storages["main"]) {
 		t.Error("the pack has removed the record")
 	}
 }

@@ -1,6 +1,6 @@
 //go:build long
 
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -24,7 +26,7 @@ func TestOnlyBackendIsNotServedWithoutItsBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	blobs := filepath.Join(dir, "blobs")
-	c := load(t, fmt.Sprintf(`<zeo>
+	c := configtest.Load(t, fmt.Sprintf(`<zeo>
 address 8100
 </zeo>
 <raidstorage 1>
@@ -36,12 +38,12 @@ address 8100
   </filestorage>
 </raidstorage>
 `, dir), nil)
-	o := open(t, c)
-	oid := commit(t, o.Storages["1"], "kept")
+	o := configtest.Open(t, c)
+	oid := configtest.Commit(t, o.Storages["1"], "kept")
 	if err := errors.Join(o.Close(), os.RemoveAll(blobs)); err != nil {
 		t.Fatal(err)
 	}
-	o, err := c.Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), c, nil)
 	if err == nil {
 		o.Close()
 		t.Fatal("Open succeeded, although the storage lacks its blobs")
@@ -56,7 +58,7 @@ address 8100
 	}
 	_, command, _ := strings.Cut(lines[i], "run: ")
 	testutil.Shell(t, command)
-	checkData(t, open(t, c).Storages["1"], oid, "kept")
+	configtest.CheckData(t, configtest.Open(t, c).Storages["1"], oid, "kept")
 }
 
 // The disk with the membership record has a bad sector. The command in the error works, and nothing
@@ -67,7 +69,7 @@ func TestCorruptMembershipRecordErrorSuggestsAWorkingCommand(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	c := load(t, fmt.Sprintf(`<zeo>
+	c := configtest.Load(t, fmt.Sprintf(`<zeo>
 address 8100
 </zeo>
 <raidstorage 1>
@@ -80,14 +82,14 @@ address 8100
   </filestorage>
 </raidstorage>
 `, dir), nil)
-	o := open(t, c)
+	o := configtest.Open(t, c)
 	var oid raidstorage.OID
 	for _, name := range []string{"membership.json", "marks.json"} {
-		oid = commit(t, o.Storages["1"], "kept")
+		oid = configtest.Commit(t, o.Storages["1"], "kept")
 		if err := errors.Join(o.Close(), os.WriteFile(filepath.Join(dir, "state", name), make([]byte, 512), 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		_, err := c.Open(t.Context(), nil)
+		_, err := running.Open(t.Context(), c, nil)
 		if err == nil {
 			t.Fatalf("%s is rubbish, and the mirror starts", name)
 		}
@@ -96,7 +98,7 @@ address 8100
 		if err := os.RemoveAll(filepath.Join(dir, "state.damaged")); err != nil {
 			t.Fatal(err)
 		}
-		o = open(t, c)
+		o = configtest.Open(t, c)
 	}
-	checkData(t, o.Storages["1"], oid, "kept")
+	configtest.CheckData(t, o.Storages["1"], oid, "kept")
 }

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -12,14 +12,16 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // A mirror must start when a backend's disk is missing. A storage without a mirror cannot be served
 // in that case.
 func TestOnlyAMirrorStartsWithAMissingDirectory(t *testing.T) {
 	t.Parallel()
-	c := load(t, `<zeo>
+	c := configtest.Load(t, `<zeo>
 address 8100
 </zeo>
 <raidstorage 1>
@@ -32,7 +34,7 @@ address 8100
   </filestorage>
 </raidstorage>
 `, nil)
-	if d := diff(messages(c.Warnings), []string{
+	if d := diff(configtest.Messages(c.Warnings), []string{
 		`zeo.conf:9: path: the directory of "/no/such/dir/Data.fs" does not exist; create it, or mount its disk`,
 		`zeo.conf:10: blob-dir: the directory of "/no/such/dir/blobs" does not exist; create it, or mount its disk`,
 	}); d != "" {
@@ -44,12 +46,12 @@ address 8100
 // such a name.
 func TestADatabaseWithANumberSignInItsName(t *testing.T) {
 	t.Parallel()
-	dir := makeDirs(t, "site #1")
+	dir := configtest.MakeDirs(t, "site #1")
 	path := filepath.Join(dir, "Data.fs # old")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	open(t, load(t, "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath "+path+"\n</filestorage>\n<filestorage 2>\npath "+dir+"/site #1/Data.fs\n</filestorage>\n", nil))
+	configtest.Open(t, configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath "+path+"\n</filestorage>\n<filestorage 2>\npath "+dir+"/site #1/Data.fs\n</filestorage>\n", nil))
 }
 
 // The blob disk of a storage without a mirror is not mounted. The storage may never have had blobs,
@@ -58,7 +60,8 @@ func TestADatabaseWithANumberSignInItsName(t *testing.T) {
 func TestNewBlobDirectoryOfAnExistingDatabaseIsLogged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	c := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath %[1]s/Data.fs\nblob-dir %[1]s/blobs\n</filestorage>\n", dir), nil)
+	c := configtest.Load(t,
+		fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath %[1]s/Data.fs\nblob-dir %[1]s/blobs\n</filestorage>\n", dir), nil)
 	for i, want := range []bool{false, false, true, false} { // new, unchanged, without its blobs, unchanged
 		if want {
 			if err := os.RemoveAll(filepath.Join(dir, "blobs")); err != nil {
@@ -66,11 +69,11 @@ func TestNewBlobDirectoryOfAnExistingDatabaseIsLogged(t *testing.T) {
 			}
 		}
 		var log strings.Builder
-		o, err := c.Open(t.Context(), slog.New(slog.NewTextHandler(&log, nil)))
+		o, err := running.Open(t.Context(), c, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		commit(t, o.Storages["1"], "kept")
+		configtest.Commit(t, o.Storages["1"], "kept")
 		if err := o.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -109,43 +112,32 @@ func TestDirectoryOwnedByAnotherUserIsReported(t *testing.T) {
 // missing, which must not prevent the mirror from starting.
 func TestMissingBackendWithACommentInItsPathAllowsStartup(t *testing.T) {
 	t.Parallel()
-	dir := makeDirs(t, "state")
+	dir := configtest.MakeDirs(t, "state")
 	if err := os.WriteFile(filepath.Join(dir, "state", "membership.json"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage 1>\nstate-dir %[1]s/state\n<filestorage a>\npath %[1]s/Data.fs # the first\n</filestorage>\n</raidstorage>\n", dir), nil)
-	if all := messages(c.Warnings); !strings.Contains(strings.Join(all, "\n"), "a comment needs a line of its own") {
+	c := configtest.Load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage 1>\nstate-dir %[1]s/state\n<filestorage a>\npath %[1]s/Data.fs # the first\n</filestorage>\n</raidstorage>\n", dir), nil)
+	if all := configtest.Messages(c.Warnings); !strings.Contains(strings.Join(all, "\n"), "a comment needs a line of its own") {
 		t.Errorf("the warnings are %q", all)
 	}
-}
-
-// openFails returns the error text of an Open that must fail.
-func openFails(t *testing.T, c *config.Config) string {
-	t.Helper()
-	o, err := c.Open(t.Context(), nil)
-	if err == nil {
-		o.Close()
-		t.Fatal("Open succeeded, want an error")
-	}
-	return err.Error()
 }
 
 func TestAnotherServersFileIsNamedWithItsProcess(t *testing.T) {
 	t.Parallel()
 	text := "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath " + t.TempDir() + "/Data.fs\n</filestorage>\n"
-	open(t, load(t, text, nil))
+	configtest.Open(t, configtest.Load(t, text, nil))
 	want := fmt.Sprintf("to identify it, run: ps -fp %d", os.Getpid())
-	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
+	if says := configtest.OpenFails(t, configtest.Load(t, text, nil)); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 }
 
 func TestUnknownRemoteStorageErrorSuggestsAFix(t *testing.T) {
 	t.Parallel()
-	server := serve(t, load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<mappingstorage main/>\n", nil))[0]
+	server := configtest.Serve(t, configtest.Load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<mappingstorage main/>\n", nil))[0]
 	text := "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver " + server.Addr().String() + "\n</zeoclient>\n"
 	want := `the key storage is "1", but must name a storage section on that server`
-	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
+	if says := configtest.OpenFails(t, configtest.Load(t, text, nil)); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 }
@@ -155,7 +147,7 @@ func TestAMissingDirectoryIsNamed(t *testing.T) {
 	dir := t.TempDir() + "/disk"
 	text := "<zeo>\naddress 1\n</zeo>\n<raidstorage 1>\nopen-timeout 1s\nstate-dir " + t.TempDir() + "\n<filestorage a>\npath " + dir + "/Data.fs\n</filestorage>\n</raidstorage>\n"
 	want := "directory " + dir + " does not exist; mount its disk or, if the disk is new, run: mkdir -p " + dir
-	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
+	if says := configtest.OpenFails(t, configtest.Load(t, text, nil)); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 }

@@ -1,9 +1,8 @@
-package config_test
+package running_test
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"net"
 	"os"
@@ -12,61 +11,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
-
-// commit stores an object, and returns its oid.
-func commit(t testing.TB, s raidstorage.Storage, data string) raidstorage.OID {
-	t.Helper()
-	ctx := t.Context()
-	oids, err := s.NewOIDs(ctx, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	commitAt(t, s, oids[0], data)
-	return oids[0]
-}
-
-func commitAt(t testing.TB, s raidstorage.Storage, oid raidstorage.OID, data string) {
-	t.Helper()
-	ctx := t.Context()
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer txn.Abort(context.WithoutCancel(ctx))
-	if err := txn.Store(ctx, oid, 0, []byte(data)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := txn.Vote(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := txn.Finish(ctx); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func checkData(t testing.TB, s raidstorage.Storage, oid raidstorage.OID, want string) {
-	t.Helper()
-	got, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
-	if err != nil || string(got.Data) != want {
-		t.Errorf("LoadBefore: %q, %v", got.Data, err)
-	}
-}
-
-func open(t testing.TB, c *config.Config) *config.Opened {
-	t.Helper()
-	o, err := c.Open(t.Context(), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { o.Close() })
-	return o
-}
 
 func TestTheDefaultOpensAndKeepsTheData(t *testing.T) {
 	t.Parallel()
@@ -75,11 +30,11 @@ func TestTheDefaultOpensAndKeepsTheData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := open(t, c)
+	o := configtest.Open(t, c)
 	if status := o.Mirrors["main"].Status(); status.Name != "main" || status.Condition.String() != "optimal" {
 		t.Errorf("status %+v", status)
 	}
-	oid := commit(t, o.Storages["main"], "kept")
+	oid := configtest.Commit(t, o.Storages["main"], "kept")
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -88,13 +43,13 @@ func TestTheDefaultOpensAndKeepsTheData(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	checkData(t, open(t, c).Storages["main"], oid, "kept")
+	configtest.CheckData(t, configtest.Open(t, c).Storages["main"], oid, "kept")
 }
 
 func TestEveryStorageTypeOpens(t *testing.T) {
 	t.Parallel()
-	dir := makeDirs(t, "db")
-	c := load(t, `%define d `+dir+`
+	dir := configtest.MakeDirs(t, "db")
+	c := configtest.Load(t, `%define d `+dir+`
 <zeo>
   address 127.0.0.1:0
 </zeo>
@@ -120,9 +75,9 @@ func TestEveryStorageTypeOpens(t *testing.T) {
   </raidstorage>
 </raidstorage>
 `, nil)
-	o := open(t, c)
+	o := configtest.Open(t, c)
 	for _, name := range []string{"file", "mem", "blobs", "outer"} {
-		checkData(t, o.Storages[name], commit(t, o.Storages[name], name), name)
+		configtest.CheckData(t, o.Storages[name], configtest.Commit(t, o.Storages[name], name), name)
 	}
 	if len(o.Storages) != 4 || len(o.Mirrors) != 1 || o.Mirrors["outer"] == nil {
 		t.Errorf("opened %v, mirrors %v", o.Storages, o.Mirrors)
@@ -154,11 +109,11 @@ func TestPackWithoutGCKeepsUnreachableObjects(t *testing.T) {
 				Members: []config.Storage{file("a"), file("b")}, StateDir: filepath.Join(dir, "state"),
 			}},
 		}}
-		for name, s := range open(t, c).Storages {
+		for name, s := range configtest.Open(t, c).Storages {
 			const record = "N.N." // a class and a state without references
-			commitAt(t, s, 0, record)
-			commitAt(t, s, 1, record)
-			commitAt(t, s, 2, record)
+			configtest.CommitAt(t, s, 0, record)
+			configtest.CommitAt(t, s, 1, record)
+			configtest.CommitAt(t, s, 2, record)
 			packer, err := raidstorage.Can[raidstorage.Packer](s)
 			if err != nil {
 				t.Fatal(err)
@@ -191,8 +146,8 @@ func TestStorageWithoutGCRefusesAGarbageList(t *testing.T) {
 	c := &config.Config{Storages: []config.Storage{
 		{Name: "1", Kind: &config.FileStorage{Path: filepath.Join(t.TempDir(), "Data.fs")}},
 	}}
-	s := open(t, c).Storages["1"]
-	commitAt(t, s, 0, "N.N.")
+	s := configtest.Open(t, c).Storages["1"]
+	configtest.CommitAt(t, s, 0, "N.N.")
 	packer, err := raidstorage.Can[storage.GarbageFinder](s)
 	if err != nil {
 		t.Fatal(err)
@@ -208,7 +163,7 @@ func TestStorageWithoutGCRefusesAGarbageList(t *testing.T) {
 	if e, err := estimator.EstimatePack(t.Context(), opts); !isInvalid(err) {
 		t.Errorf("EstimatePack: %+v, %v", e, err)
 	}
-	checkData(t, s, 0, "N.N.")
+	configtest.CheckData(t, s, 0, "N.N.")
 }
 
 // Alongside a server that also collects no garbage, nothing prevents a pack.
@@ -217,9 +172,9 @@ func TestStorageWithoutGCReportsNoKeptObjects(t *testing.T) {
 	c := &config.Config{Storages: []config.Storage{
 		{Name: "1", Kind: &config.FileStorage{Path: filepath.Join(t.TempDir(), "Data.fs")}},
 	}}
-	s := open(t, c).Storages["1"]
-	commitAt(t, s, 0, "N.N.")
-	commitAt(t, s, 1, "N.N.")
+	s := configtest.Open(t, c).Storages["1"]
+	configtest.CommitAt(t, s, 0, "N.N.")
+	configtest.CommitAt(t, s, 1, "N.N.")
 	finder, err := raidstorage.Can[storage.KeptFinder](s)
 	if err != nil {
 		t.Fatal(err)
@@ -241,12 +196,12 @@ func TestOpenIsAllOrNothing(t *testing.T) {
 		"mirror of nothing": {Name: "bad", Kind: &config.Mirror{StateDir: filepath.Join(dir, "state")}},
 		"member of no kind": {Name: "bad", Kind: &config.Mirror{Members: []config.Storage{{Name: "x"}}}},
 	} {
-		o, err := (&config.Config{Storages: []config.Storage{good, bad}}).Open(t.Context(), nil)
+		o, err := running.Open(t.Context(), (&config.Config{Storages: []config.Storage{good, bad}}), nil)
 		if err == nil || o != nil || !strings.HasPrefix(err.Error(), "storage "+bad.Name+": ") {
 			t.Errorf("%s: Open: %v", name, err)
 		}
 		// The valid storage has been unlocked.
-		open(t, &config.Config{Storages: []config.Storage{good}}).Close()
+		configtest.Open(t, &config.Config{Storages: []config.Storage{good}}).Close()
 	}
 }
 
@@ -257,15 +212,15 @@ func TestClientHonorsItsWaitSettings(t *testing.T) {
 	c := &config.Config{Storages: []config.Storage{{Name: "1", Kind: client}}}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := c.Open(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := running.Open(ctx, c, nil); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Open: %v", err)
 	}
 	client.WaitTimeout = time.Millisecond
-	if _, err := c.Open(t.Context(), nil); err == nil {
+	if _, err := running.Open(t.Context(), c, nil); err == nil {
 		t.Error("opened a client without a server")
 	}
 	client.Wait, client.WaitTimeout = false, time.Hour
-	if _, err := c.Open(t.Context(), nil); err == nil {
+	if _, err := running.Open(t.Context(), c, nil); err == nil {
 		t.Error("opened a client without a server")
 	}
 }
@@ -330,7 +285,7 @@ func TestBackendWithoutABlobDirIsRefused(t *testing.T) {
 	second.Pos = config.Pos{File: "zeo.conf", Line: 12}
 	file := second.Kind.(*config.FileStorage)
 	file.BlobDir = ""
-	o, err := c.Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), c, nil)
 	if err == nil {
 		o.Close()
 	}
@@ -339,7 +294,7 @@ func TestBackendWithoutABlobDirIsRefused(t *testing.T) {
 		t.Errorf("Open returned %v, want %s", err, says)
 	}
 	mirror.Members[0].Kind.(*config.FileStorage).BlobDir = ""
-	open(t, c) // a database without blobs
+	configtest.Open(t, c) // a database without blobs
 }
 
 // The ZEO client must not time out before the mirror does.
@@ -353,7 +308,7 @@ func TestClientTimeoutCoversTheMirrorTimeouts(t *testing.T) {
 		{raidstorage.Timeouts{Vote: time.Second, Read: time.Second}, 30 * time.Second},
 		{raidstorage.Timeouts{Vote: time.Minute, Finish: 5 * time.Minute, Pack: time.Hour}, 5 * time.Minute},
 	} {
-		if got := (&config.Mirror{Timeouts: c.timeouts}).CallTimeout(); got != c.want {
+		if got := config.CallTimeout((&config.Mirror{Timeouts: c.timeouts})); got != c.want {
 			t.Errorf("with %+v a call may take %v, want %v", c.timeouts, got, c.want)
 		}
 	}
@@ -362,9 +317,9 @@ func TestClientTimeoutCoversTheMirrorTimeouts(t *testing.T) {
 // Clients keep the oids that they have prefetched when their server is replaced.
 func TestAFileOutsideAMirrorSkipsPrefetchedOIDs(t *testing.T) {
 	t.Parallel()
-	c := load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<filestorage 1>\npath "+t.TempDir()+"/Data.fs\n</filestorage>\n", nil)
-	previous := open(t, c)
-	commit(t, previous.Storages["1"], "stored")
+	c := configtest.Load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<filestorage 1>\npath "+t.TempDir()+"/Data.fs\n</filestorage>\n", nil)
+	previous := configtest.Open(t, c)
+	configtest.Commit(t, previous.Storages["1"], "stored")
 	prefetched, err := previous.Storages["1"].NewOIDs(t.Context(), 100)
 	if err != nil {
 		t.Fatal(err)
@@ -372,87 +327,9 @@ func TestAFileOutsideAMirrorSkipsPrefetchedOIDs(t *testing.T) {
 	if err := previous.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if oid := commit(t, open(t, c).Storages["1"], "new"); oid <= prefetched[99] {
+	if oid := configtest.Commit(t, configtest.Open(t, c).Storages["1"], "new"); oid <= prefetched[99] {
 		t.Errorf("the new object has oid %v, and clients hold oids up to %v", oid, prefetched[99])
 	}
-}
-
-// serve serves a configuration until the test ends, and returns its listeners.
-func serve(t testing.TB, c *config.Config) []net.Listener {
-	t.Helper()
-	o := open(t, c)
-	settings := c.Server.ZEO()
-	settings.Storages, settings.TempDirs = o.Storages, c.TempDirs()
-	server, err := zeoserver.New(settings)
-	if err != nil {
-		t.Fatal(err)
-	}
-	listeners, err := c.Server.Listen(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	served := make(chan error, len(listeners))
-	for _, l := range listeners {
-		go func() { served <- server.Serve(l) }()
-	}
-	t.Cleanup(func() {
-		if err := server.Close(); err != nil {
-			t.Errorf("Close: %v", err)
-		}
-		for range listeners {
-			<-served
-		}
-	})
-	return listeners
-}
-
-func TestMirrorOfZEOClientsIsServedAsConfigured(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	ca := newAuthority(t, dir, "ca")
-	server, client := ca.sign(t, dir, "localhost"), ca.sign(t, dir, "app.example")
-	socket := filepath.Join(testutil.ShortDir(t), "socket")
-	behind := load(t, fmt.Sprintf(`<zeo>
-  address 127.0.0.1:0
-  address %s
-  <ssl>
-    certificate %s
-    authenticate %s
-  </ssl>
-</zeo>
-<mappingstorage one/>
-<mappingstorage two/>
-`, socket, server, ca.file), nil)
-	tcp := serve(t, behind)[0].Addr()
-	front := load(t, fmt.Sprintf(`<zeo>
-  address 127.0.0.1:0
-</zeo>
-<raidstorage main>
-  <zeoclient 1>
-    server %s
-    storage one
-    <ssl>
-      certificate %s
-      authenticate %s
-      server-hostname localhost
-    </ssl>
-  </zeoclient>
-  <zeoclient 2>
-    server %s
-    storage two
-    <ssl>
-      certificate %[2]s
-      authenticate %[3]s
-      check-hostname off
-    </ssl>
-  </zeoclient>
-</raidstorage>
-`, tcp, client, ca.file, socket), nil)
-	application := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver %s\nstorage main\n</zeoclient>\n",
-		serve(t, front)[0].Addr()), nil)
-	s := open(t, application).Storages["1"]
-	oid := commit(t, s, "through all of it")
-	checkData(t, s, oid, "through all of it")
 }
 
 func TestAClientWaitsForItsServer(t *testing.T) {
@@ -463,7 +340,7 @@ func TestAClientWaitsForItsServer(t *testing.T) {
 	}}}}
 	opened := make(chan error, 1)
 	go func() {
-		o, err := c.Open(t.Context(), nil)
+		o, err := running.Open(t.Context(), c, nil)
 		if err == nil {
 			err = o.Close()
 		}
@@ -473,8 +350,11 @@ func TestAClientWaitsForItsServer(t *testing.T) {
 		Server:   config.Server{Addresses: []config.Address{socket}},
 		Storages: []config.Storage{{Name: "1", Kind: &config.MemStorage{}}},
 	}
-	serve(t, behind)
+	configtest.Serve(t, behind)
 	if err := <-opened; err != nil {
 		t.Error(err)
 	}
 }
+
+// diff compares two values, ignoring source positions.
+func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }

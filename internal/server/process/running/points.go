@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"context"
@@ -6,19 +6,19 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/consistent"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // pointSearchTimeout bounds the search of the archives before a rewind.
 const pointSearchTimeout = time.Minute
 
 // trackPoints starts to record consistent points if there are several mirrors (rule O12).
-func (o *Opened) trackPoints(ctx context.Context, storages []Storage) {
+func (o *Opened) trackPoints(ctx context.Context, storages []config.Storage) {
 	start := make(points.Point)
-	for name := range mirrors(storages) {
+	for name := range config.Mirrors(storages) {
 		start[name] = 0
 	}
 	if len(start) < 2 {
@@ -33,12 +33,12 @@ func (o *Opened) trackPoints(ctx context.Context, storages []Storage) {
 // trackOnlyMirror starts the tracker before a second mirror is added. The first one has clients, and the tracker
 // must see the vote of every transaction that ends after its start.
 func (o *Opened) trackOnlyMirror(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, defaultCallTimeout)
+	ctx, cancel := context.WithTimeout(ctx, config.DefaultCallTimeout)
 	defer cancel()
 	for name, m := range o.Mirrors {
 		start := func() { o.startTracker(points.Point{name: m.Status().LastTID}) }
 		if err := health.Of(m).(points.Pauser).BetweenCommits(ctx, start); err != nil {
-			return &opening.StorageError{Name: name, Err: fmt.Errorf("wait for the commit in progress: %w", err)}
+			return &StorageError{Name: name, Err: fmt.Errorf("wait for the commit in progress: %w", err)}
 		}
 	}
 	return nil

@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"fmt"
@@ -8,19 +8,22 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/advice"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // explainRefusal adds the remedy to err, with which the running mirror has refused the change c from the
 // settings from to m. Too few in-sync backends usually call for a recovery, but not if c itself takes them out.
-func (m *Mirror) explainRefusal(err error, name string, running *raidstorage.Mirror, from *Mirror, c raidstorage.Change) error {
+func explainRefusal(
+	m *config.Mirror, err error, name string, running *raidstorage.Mirror, from *config.Mirror, c raidstorage.Change,
+) error {
 	if !errtype.Is[*storage.UnavailableError](err) {
 		return err
 	}
 	var reopened []string
 	c.Backends = slices.Clone(c.Backends)
 	for i, v := range m.Members {
-		if k := indexOf(from.Members, v.Name); k >= 0 && c.Backends[i].Open != nil && staysInSyncAtRestart(from.Members[k], v) {
+		if k := config.IndexOf(from.Members, v.Name); k >= 0 && c.Backends[i].Open != nil && staysInSyncAtRestart(from.Members[k], v) {
 			reopened, c.Backends[i].Open = append(reopened, v.Name), nil
 		}
 	}
@@ -37,12 +40,12 @@ func (m *Mirror) explainRefusal(err error, name string, running *raidstorage.Mir
 }
 
 // staysInSyncAtRestart reports whether a start recognizes next as the backend was. See recordNewBlobDirs.
-func staysInSyncAtRestart(was, next Storage) bool {
-	if f, ok := next.Kind.(*FileStorage); ok && next.Host == "" {
-		withoutBlobs := Storage{Kind: &FileStorage{Path: f.Path}}
-		if describe(withoutBlobs) == describe(was) {
+func staysInSyncAtRestart(was, next config.Storage) bool {
+	if f, ok := next.Kind.(*config.FileStorage); ok && next.Host == "" {
+		withoutBlobs := config.Storage{Kind: &config.FileStorage{Path: f.Path}}
+		if config.Describe(withoutBlobs) == config.Describe(was) {
 			return true
 		}
 	}
-	return describe(next) == describe(was)
+	return config.Describe(next) == config.Describe(was)
 }

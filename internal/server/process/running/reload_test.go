@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"bufio"
@@ -16,7 +16,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -72,15 +74,16 @@ func TestDiffListsReloadableAndFixedChanges(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
-			d := config.Diff(load(t, reloadFile(dir, old, ""), nil), load(t, reloadFile(dir, test.mirror, test.more), nil))
+			d := config.Diff(configtest.Load(t, reloadFile(dir, old, ""), nil),
+				configtest.Load(t, reloadFile(dir, test.mirror, test.more), nil))
 			for i := range d.Changes {
 				d.Changes[i] = strings.ReplaceAll(d.Changes[i], dir, "DIR")
 			}
 			if !slices.Equal(d.Changes, test.changes) || strings.Join(d.Fixed, "; ") != test.fixed {
 				t.Errorf("Diff reports the changes %q and the fixed settings %q", d.Changes, d.Fixed)
 			}
-			if d.Empty() != (test.changes == nil && test.fixed == "") {
-				t.Errorf("Empty is %v", d.Empty())
+			if configtest.IsEmpty(d) != (test.changes == nil && test.fixed == "") {
+				t.Errorf("Empty is %v", configtest.IsEmpty(d))
 			}
 		})
 	}
@@ -89,8 +92,8 @@ func TestDiffListsReloadableAndFixedChanges(t *testing.T) {
 func TestReloadIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	old := load(t, reloadFile(dir, "file 1 a; file 2 b", ""), nil)
-	o := open(t, old)
+	old := configtest.Load(t, reloadFile(dir, "file 1 a; file 2 b", ""), nil)
+	o := configtest.Open(t, old)
 	m := o.Mirrors["main"]
 	backends := func(want ...string) {
 		t.Helper()
@@ -102,17 +105,17 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 			t.Errorf("members are %v, want %v", got, want)
 		}
 	}
-	invalid := load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c", "<mappingstorage other/>\n"), nil)
+	invalid := configtest.Load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c", "<mappingstorage other/>\n"), nil)
 	if _, err := o.Reload(t.Context(), old, invalid, nil, false); !isInvalid(err) || !strings.Contains(err.Error(), "storage other") {
 		t.Errorf("Reload returned %v, want an InvalidError that names the storage", err)
 	}
-	few := load(t, reloadFile(dir, "file 3 c; file 4 d", ""), nil)
+	few := configtest.Load(t, reloadFile(dir, "file 3 c; file 4 d", ""), nil)
 	var unavailable *raidstorage.UnavailableError
 	if _, err := o.Reload(t.Context(), old, few, nil, false); !errors.As(err, &unavailable) {
 		t.Errorf("Reload returned %v, want an UnavailableError", err)
 	}
 	backends("1", "2")
-	more := load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c; write-quorum 2", ""), nil)
+	more := configtest.Load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c; write-quorum 2", ""), nil)
 	if d, err := o.Reload(t.Context(), old, more, nil, true); err != nil || len(d.Changes) != 2 {
 		t.Errorf("the dry run returned %q, %v; want two changes", d.Changes, err)
 	}
@@ -124,7 +127,7 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	if err := m.Recover(t.Context(), "3"); err != nil {
 		t.Fatal(err)
 	}
-	fewer := load(t, reloadFile(dir, "file 3 c; file 2 b; write-quorum 2", ""), nil)
+	fewer := configtest.Load(t, reloadFile(dir, "file 3 c; file 2 b; write-quorum 2", ""), nil)
 	if _, err := o.Reload(t.Context(), more, fewer, nil, false); err != nil {
 		t.Fatal(err)
 	}
@@ -138,10 +141,10 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 func TestReloadOfARole(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	old := load(t, reloadFile(dir, "file 1 a; file 2 b", ""), nil)
-	o := open(t, old)
+	old := configtest.Load(t, reloadFile(dir, "file 1 a; file 2 b", ""), nil)
+	o := configtest.Open(t, old)
 	m := o.Mirrors["main"]
-	follows := load(t, reloadFile(dir, "file 1 a; role 2 async bandwidth 1MB", ""), nil)
+	follows := configtest.Load(t, reloadFile(dir, "file 1 a; role 2 async bandwidth 1MB", ""), nil)
 	d, err := o.Reload(t.Context(), old, follows, nil, false)
 	if err != nil || len(d.Changes) != 2 {
 		t.Fatalf("Reload returned %q, %v; want two changes", d.Changes, err)
@@ -179,7 +182,7 @@ func TestDiffReportsTheChangesOfEachMirror(t *testing.T) {
 		other := reloadFile(dir, second, "")
 		other = strings.ReplaceAll(other[strings.Index(other, "<raidstorage"):], "raidstorage main", "raidstorage other")
 		other = strings.ReplaceAll(other, "/state", "/state2")
-		return load(t, reloadFile(dir, first, other), nil)
+		return configtest.Load(t, reloadFile(dir, first, other), nil)
 	}
 	old := both("file 1 a; file 2 b", "file 1 d; file 2 e")
 	for _, second := range []string{"file 2 e; file 1 d", "file 1 d; file 2 e; write-quorum 2"} {
@@ -197,8 +200,8 @@ func TestDiffIgnoresMovedLinesAndComments(t *testing.T) {
 	text := reloadFile(dir, "file 1 a; file 2 b", "<eventlog>\n level info\n</eventlog>\n")
 	client := "<zeoclient 3>\n server 127.0.0.1:9999\n</zeoclient>\n</raidstorage>"
 	text = strings.Replace(text, "</raidstorage>", client, 1)
-	d := config.Diff(load(t, text, nil), load(t, "# edited\n\n"+strings.ReplaceAll(text, "\n", "\n# x\n"), nil))
-	if !d.Empty() {
+	d := config.Diff(configtest.Load(t, text, nil), configtest.Load(t, "# edited\n\n"+strings.ReplaceAll(text, "\n", "\n# x\n"), nil))
+	if !configtest.IsEmpty(d) {
 		t.Errorf("Diff reports changes %q, fixed %q; want none", d.Changes, d.Fixed)
 	}
 }
@@ -210,7 +213,7 @@ func TestDiffIgnoresEquivalentPaths(t *testing.T) {
 	text := reloadFile(dir, "file 1 a; file 2 b; temp-dir "+dir+"/temp", "")
 	text = strings.Replace(text, "</filestorage>", " blob-dir "+dir+"/blobs\n</filestorage>", 1)
 	other := strings.NewReplacer("/a.fs", "//a.fs", "/b.fs", "/./b.fs", "/blobs", "/blobs/", "/state", "/state/", "/temp", "/temp/").Replace(text)
-	if d := config.Diff(load(t, text, nil), load(t, other, nil)); !d.Empty() {
+	if d := config.Diff(configtest.Load(t, text, nil), configtest.Load(t, other, nil)); !configtest.IsEmpty(d) {
 		t.Errorf("Diff reports changes %q, fixed %q; want none", d.Changes, d.Fixed)
 	}
 }
@@ -225,8 +228,8 @@ func TestADatabaseMayMoveWithItsState(t *testing.T) {
 			if err := os.Mkdir(from, 0o755); err != nil {
 				t.Fatal(err)
 			}
-			cfg := load(t, reloadFile(from, "file 1 a; file 2 b", ""), nil)
-			o, err := cfg.Open(t.Context(), nil)
+			cfg := configtest.Load(t, reloadFile(from, "file 1 a; file 2 b", ""), nil)
+			o, err := running.Open(t.Context(), cfg, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -238,7 +241,7 @@ func TestADatabaseMayMoveWithItsState(t *testing.T) {
 				t.Fatal(err)
 			}
 			if what == "all" {
-				open(t, load(t, reloadFile(to, "file 1 a; file 2 b", ""), nil))
+				configtest.Open(t, configtest.Load(t, reloadFile(to, "file 1 a; file 2 b", ""), nil))
 				return
 			}
 			after := reloadFile(to, "file 1 b; file 2 a", "")
@@ -253,7 +256,7 @@ func TestADatabaseMayMoveWithItsState(t *testing.T) {
 					}
 				}
 			}
-			o, err = load(t, after, nil).Open(t.Context(), nil)
+			o, err = running.Open(t.Context(), configtest.Load(t, after, nil), nil)
 			if err == nil {
 				o.Close()
 			}
@@ -277,10 +280,10 @@ func TestReloadChangesTheBlobDirOfAnOpenBackend(t *testing.T) {
 		}
 		return "<zeo>\n address 1\n</zeo>\n<raidstorage main>\n state-dir " + dir + "/state\n" + backends + "</raidstorage>\n"
 	}
-	old, moved := load(t, file(""), nil), load(t, file("moved"), nil)
-	o := open(t, old)
+	old, moved := configtest.Load(t, file(""), nil), configtest.Load(t, file("moved"), nil)
+	o := configtest.Open(t, old)
 	m := o.Mirrors["main"]
-	oid := commit(t, m, "kept")
+	oid := configtest.Commit(t, m, "kept")
 	if _, err := o.Reload(t.Context(), old, moved, nil, false); err != nil {
 		t.Fatal(err)
 	}
@@ -295,7 +298,7 @@ func TestReloadChangesTheBlobDirOfAnOpenBackend(t *testing.T) {
 	if _, err := os.Stat(dir + "/1moved"); err != nil {
 		t.Errorf("the old storage is still in use: %v", err)
 	}
-	checkData(t, m, oid, "kept")
+	configtest.CheckData(t, m, oid, "kept")
 }
 
 // A new event program needs no restart, and is notified of existing problems.
@@ -308,11 +311,11 @@ func testReloadOfTheEventProgram(t *testing.T) {
 	file := func(more string) string {
 		return "<zeo>\n address 1\n</zeo>\n<raidstorage main>\n state-dir " + t.TempDir() + "\n <mappingstorage a/>\n <mappingstorage b/>\n" + more + "</raidstorage>\n"
 	}
-	old := load(t, file(""), nil)
-	told := load(t, file(" on-event false\n"), nil)
+	old := configtest.Load(t, file(""), nil)
+	told := configtest.Load(t, file(" on-event false\n"), nil)
 	told.Storages[0].Kind.(*config.Mirror).StateDir = old.Storages[0].Kind.(*config.Mirror).StateDir
 	r, w := io.Pipe()
-	o, err := old.Open(t.Context(), slog.New(slog.NewTextHandler(w, nil)))
+	o, err := running.Open(t.Context(), old, slog.New(slog.NewTextHandler(w, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}

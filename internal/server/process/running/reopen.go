@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -57,19 +58,19 @@ func partition(all []resource, names []string) (named, others []resource) {
 }
 
 // ReopenMirrors opens the mirrors that [Opened.CloseMirrors] has closed, as c describes them. It has the same
-// precondition, and the errors of [Config.Open]. On error, they all stay closed.
-func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (err error) {
+// precondition, and the errors of [Open]. On error, they all stay closed.
+func (o *Opened) ReopenMirrors(ctx context.Context, c *config.Config, logger *slog.Logger, start opening.Start) (err error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	if o.term != nil {
 		return &storage.InvalidError{Op: "reopen", Reason: "the mirrors of a cluster open only with a new term"}
 	}
-	if err := c.checkBackupLinks(); err != nil {
+	if err := c.CheckBackupLinks(); err != nil {
 		return err
 	}
-	var closed []Storage
+	var closed []config.Storage
 	var names []string
 	for _, v := range c.Storages {
-		if _, isMirror := v.Kind.(*Mirror); isMirror && o.Storages[v.Name] != nil && o.Mirrors[v.Name] == nil {
+		if _, isMirror := v.Kind.(*config.Mirror); isMirror && o.Storages[v.Name] != nil && o.Mirrors[v.Name] == nil {
 			closed, names = append(closed, v), append(names, v.Name)
 		}
 	}
@@ -86,7 +87,7 @@ func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logg
 }
 
 // reopen replaces closed mirrors in Storages, among the siblings and for the consistent points.
-func (o *Opened) reopen(ctx context.Context, c *Config, closed []Storage, logger *slog.Logger, start opening.Start) error {
+func (o *Opened) reopen(ctx context.Context, c *config.Config, closed []config.Storage, logger *slog.Logger, start opening.Start) error {
 	o.siblings.Reopening()
 	defer o.siblings.Opened(o.Storages)
 	err := o.openStorages(ctx, c, closed, logger, start)
@@ -105,11 +106,11 @@ func (o *Opened) reopen(ctx context.Context, c *Config, closed []Storage, logger
 }
 
 // endsOf returns the last transactions of some open storages.
-func (o *Opened) endsOf(ctx context.Context, some []Storage) (_ points.Point, err error) {
+func (o *Opened) endsOf(ctx context.Context, some []config.Storage) (_ points.Point, err error) {
 	ends := make(points.Point)
 	for _, v := range some {
 		if ends[v.Name], err = o.Storages[v.Name].LastTID(ctx); err != nil {
-			return nil, &opening.StorageError{Name: v.Name, Err: err}
+			return nil, &StorageError{Name: v.Name, Err: err}
 		}
 	}
 	return ends, nil

@@ -1,6 +1,6 @@
 //go:build long
 
-package config_test
+package running_test
 
 import (
 	"path/filepath"

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -12,7 +12,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 )
 
@@ -60,7 +62,7 @@ func (s *editedSite) text(mirrors ...string) string {
 func (s *editedSite) load(text string) (*config.Config, error) {
 	path := filepath.Join(s.dir, "zeoraid.conf")
 	s.must(os.WriteFile(path, []byte(text), 0o600))
-	return config.Load(path, env(map[string]string{"HOST": "one"}))
+	return config.Load(path, configtest.Env(map[string]string{"HOST": "one"}))
 }
 
 func (s *editedSite) with(mirrors ...string) *config.Config {
@@ -74,13 +76,13 @@ func (s *editedSite) with(mirrors ...string) *config.Config {
 func (s *editedSite) start(mirrors ...string) string {
 	c := s.with(mirrors...)
 	if s.cluster {
-		exporters, err := c.Export(s.Context(), slog.New(slog.DiscardHandler))
+		exporters, err := running.Export(s.Context(), c, slog.New(slog.DiscardHandler))
 		for _, e := range exporters {
 			s.must(e.Close())
 		}
 		s.must(errors.Join(err, os.WriteFile(filepath.Join(c.HostStateDir(), "seen.json"), []byte("{}"), 0o600)))
 	} else {
-		o, err := c.Open(s.Context(), nil)
+		o, err := running.Open(s.Context(), c, nil)
 		s.must(err)
 		s.must(o.Close())
 	}
@@ -96,7 +98,7 @@ func (s *editedSite) wantInAnyOrder(dir string, mirrors ...string) {
 		if got := c.HostStateDir(); got != dir {
 			s.Fatalf("the server's state is in %s, want %s", got, dir)
 		}
-		if d := config.Diff(first, c); !d.Empty() || s.cluster && !maps.Equal(first.Shared(), c.Shared()) {
+		if d := config.Diff(first, c); !configtest.IsEmpty(d) || s.cluster && !maps.Equal(first.Shared(), c.Shared()) {
 			s.Fatalf("another order of sections is a change: %+v", d)
 		}
 	}
@@ -167,8 +169,8 @@ func TestRefusedStandaloneStartOfAHostOpensNoMirror(t *testing.T) {
 	s.cluster = false
 	for range 5 {
 		c := s.with("main", "shop")
-		if _, err := c.Open(t.Context(), nil); !isInvalid(err) || c.Alone() != nil {
-			t.Fatalf("Open returned %v, and has left %d records", err, len(c.Alone()))
+		if _, err := running.Open(t.Context(), c, nil); !isInvalid(err) || running.Alone(c) != nil {
+			t.Fatalf("Open returned %v, and has left %d records", err, len(running.Alone(c)))
 		}
 	}
 }

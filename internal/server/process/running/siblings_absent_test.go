@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"os"
@@ -8,15 +8,16 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // restarts runs one server after the other in a directory. Each has the storage "packed".
 type restarts struct {
 	*testing.T
-	*config.Opened
+	*running.Opened
 	dir, packed string
 }
 
@@ -29,7 +30,9 @@ func newRestarts(t *testing.T, packed string, others ...string) *restarts {
 	return r
 }
 
-func durableMirror(name string) string { return mirrorSection(name, "", "state-dir $CONFIG_DIR/"+name) }
+func durableMirror(name string) string {
+	return configtest.MirrorSection(name, "", "state-dir $CONFIG_DIR/"+name)
+}
 
 func (r *restarts) must(err error) {
 	if r.Helper(); err != nil {
@@ -44,7 +47,7 @@ func (r *restarts) restart(meanwhile func(), others ...string) {
 	if meanwhile != nil {
 		meanwhile()
 	}
-	o, err := siblingSections(r.T, r.dir, append([]string{r.packed}, others...)...).Open(r.Context(), nil)
+	o, err := running.Open(r.Context(), siblingSections(r.T, r.dir, append([]string{r.packed}, others...)...), nil)
 	r.must(err)
 	r.Opened = o
 }

@@ -1,9 +1,10 @@
-package config_test
+package running_test
 
 import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -19,16 +20,16 @@ func TestGarbageStaysWhileARecordRefersToAnotherServer(t *testing.T) {
 		lacksName    = "<site s>\ndatabase main packed\ndatabase catalog other\n</site>\n"
 		declaresName = "<site s>\ndatabase main packed\ndatabase db other\n</site>\n"
 	)
-	mirror, other := mirrorSection("packed", "", ""), mirrorSection("other", "", "")
+	mirror, other := configtest.MirrorSection("packed", "", ""), configtest.MirrorSection("other", "", "")
 	nested := func(keys string) string {
-		return "<raidstorage packed>\n" + mirrorSection("inner", keys, "state-dir $CONFIG_DIR/inner") + "</raidstorage>\n"
+		return "<raidstorage packed>\n" + configtest.MirrorSection("inner", keys, "state-dir $CONFIG_DIR/inner") + "</raidstorage>\n"
 	}
 	for name, c := range map[string]struct {
 		sections []string
 		stays    bool
 	}{
 		"mirror":                      {[]string{mirror}, true},
-		"mirror with pack-gc true":    {[]string{mirrorSection("packed", "pack-gc true", "")}, false},
+		"mirror with pack-gc true":    {[]string{configtest.MirrorSection("packed", "pack-gc true", "")}, false},
 		"file":                        {[]string{fileSection("packed")}, true},
 		"file with pack-gc true":      {[]string{fileSectionWith("packed", "pack-gc true")}, false},
 		"nested":                      {[]string{nested("")}, true},
@@ -40,7 +41,7 @@ func TestGarbageStaysWhileARecordRefersToAnotherServer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s, empty := open(t, siblingSections(t, t.TempDir(), c.sections...)).Storages["packed"], storagetest.Pickled("")
+			s, empty := configtest.Open(t, siblingSections(t, t.TempDir(), c.sections...)).Storages["packed"], storagetest.Pickled("")
 			storagetest.Commit(t, s, records{0: empty, 1: empty, 2: referenceToOne}) // the evidence is garbage too
 			for round := range 2 {
 				if storagetest.Commit(t, s, records{0: empty}); survivesPack(t, s) != c.stays {
@@ -55,7 +56,7 @@ func TestOnePackWithPackGCEndsTheEffectOfAStrayReference(t *testing.T) {
 	r, empty := newRestarts(t, durableMirror("packed")), storagetest.Pickled("")
 	r.put("packed", records{2: referenceToOne})
 	r.wantPack(true, false)
-	r.packed = mirrorSection("packed", "pack-gc true", "state-dir $CONFIG_DIR/packed")
+	r.packed = configtest.MirrorSection("packed", "pack-gc true", "state-dir $CONFIG_DIR/packed")
 	r.restart(nil)
 	r.wantPack(false, false)
 	r.packed = durableMirror("packed")
@@ -71,7 +72,8 @@ func TestOnePackWithPackGCEndsTheEffectOfAStrayReference(t *testing.T) {
 func TestASiblingThatRefersToAnotherServerUsesAllItsObjects(t *testing.T) {
 	t.Parallel()
 	const site = "<site s>\ndatabase db packed\ndatabase catalog other\n</site>\n"
-	o, empty := open(t, siblingSections(t, t.TempDir(), site, mirrorSection("packed", "", ""), mirrorSection("other", "", ""))), storagetest.Pickled("")
+	o, empty := configtest.Open(t, siblingSections(t, t.TempDir(), site, configtest.MirrorSection("packed", "", ""),
+		configtest.MirrorSection("other", "", ""))), storagetest.Pickled("")
 	storagetest.Commit(t, o.Storages["packed"], records{0: empty, 1: empty})
 	far := strings.NewReplacer("db", "xy", "\x00\x01\x86", "\x00\x09\x86").Replace(referenceToOne)
 	storagetest.Commit(t, o.Storages["other"], records{0: far, 1: referenceToOne})
@@ -82,7 +84,7 @@ func TestASiblingThatRefersToAnotherServerUsesAllItsObjects(t *testing.T) {
 
 func TestAMirrorOfZEOServersIsPackedDespiteAReferenceToAnotherServer(t *testing.T) {
 	t.Parallel()
-	s := open(t, siblingSections(t, t.TempDir(), remoteSection(serveMemory(t), ""))).Storages["remote"]
+	s := configtest.Open(t, siblingSections(t, t.TempDir(), configtest.RemoteSection(serveMemory(t), ""))).Storages["remote"]
 	storagetest.Commit(t, s, records{0: referenceToOne})
 	if err := s.(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}); err != nil {
 		t.Error(err)

@@ -1,10 +1,11 @@
-package config_test
+package running_test
 
 import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -15,7 +16,8 @@ const referenceToOne = "\x80\x03cm\nC\n.\x80\x03](U\x01nU\x02dbC\x08\x00\x00\x00
 type records = map[storage.OID]string
 
 func siblingSections(t *testing.T, dir string, sections ...string) *config.Config {
-	return load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n"+strings.ReplaceAll(strings.Join(sections, ""), "$CONFIG_DIR", dir), nil)
+	return configtest.Load(t,
+		"<zeo>\naddress 127.0.0.1:0\n</zeo>\n"+strings.ReplaceAll(strings.Join(sections, ""), "$CONFIG_DIR", dir), nil)
 }
 
 func fileSection(name string) string {
@@ -36,13 +38,13 @@ func TestPacksOfFilesAndMirrorsKeepWhatTheOtherRefersTo(t *testing.T) {
 	t.Parallel()
 	empty := storagetest.Pickled("")
 	for name, sections := range map[string][]string{
-		"file from mirror": {fileSection("packed"), mirrorSection("other", "", "")},
-		"mirror from file": {mirrorSection("packed", "", ""), fileSection("other")},
+		"file from mirror": {fileSection("packed"), configtest.MirrorSection("other", "", "")},
+		"mirror from file": {configtest.MirrorSection("packed", "", ""), fileSection("other")},
 		"file from file":   {fileSection("packed"), fileSection("other")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := open(t, siblingSections(t, t.TempDir(), sections...))
+			o := configtest.Open(t, siblingSections(t, t.TempDir(), sections...))
 			packed, other := o.Storages["packed"], o.Storages["other"]
 			storagetest.Commit(t, packed, records{0: empty, 1: empty})
 			storagetest.Commit(t, other, records{0: referenceToOne})
@@ -60,7 +62,8 @@ func TestPacksOfFilesAndMirrorsKeepWhatTheOtherRefersTo(t *testing.T) {
 
 func TestADatabaseWithoutGarbageCollectionUsesAllItsObjects(t *testing.T) {
 	t.Parallel()
-	o := open(t, siblingSections(t, t.TempDir(), mirrorSection("packed", "", ""), mirrorSection("other", "pack-gc false", "")))
+	o := configtest.Open(t,
+		siblingSections(t, t.TempDir(), configtest.MirrorSection("packed", "", ""), configtest.MirrorSection("other", "pack-gc false", "")))
 	empty := storagetest.Pickled("")
 	storagetest.Commit(t, o.Storages["packed"], records{0: empty, 1: empty})
 	storagetest.Commit(t, o.Storages["other"], records{0: empty, 1: referenceToOne})
@@ -71,15 +74,15 @@ func TestADatabaseWithoutGarbageCollectionUsesAllItsObjects(t *testing.T) {
 
 func TestSettingPackGCCollectsGarbageBesideAnEncryptedDatabase(t *testing.T) {
 	t.Parallel()
-	dir, encrypted := t.TempDir(), mirrorSection("other", "pack-gc false", "state-dir $CONFIG_DIR/other")
-	before := siblingSections(t, dir, mirrorSection("packed", "", "state-dir $CONFIG_DIR/packed"), encrypted)
-	o := open(t, before)
+	dir, encrypted := t.TempDir(), configtest.MirrorSection("other", "pack-gc false", "state-dir $CONFIG_DIR/other")
+	before := siblingSections(t, dir, configtest.MirrorSection("packed", "", "state-dir $CONFIG_DIR/packed"), encrypted)
+	o := configtest.Open(t, before)
 	storagetest.Commit(t, o.Storages["packed"], records{0: storagetest.Pickled(""), 1: storagetest.Pickled("")})
 	storagetest.Commit(t, o.Storages["other"], records{0: ".esecret"})
 	if !survivesPack(t, o.Storages["packed"]) {
 		t.Fatal("the pack has removed an object that may be in use")
 	}
-	after := siblingSections(t, dir, mirrorSection("packed", "pack-gc true", "state-dir $CONFIG_DIR/packed"), encrypted)
+	after := siblingSections(t, dir, configtest.MirrorSection("packed", "pack-gc true", "state-dir $CONFIG_DIR/packed"), encrypted)
 	if _, err := o.Reload(t.Context(), before, after, nil, false); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +94,8 @@ func TestSettingPackGCCollectsGarbageBesideAnEncryptedDatabase(t *testing.T) {
 func TestAReloadThatTurnsGarbageCollectionOnAsksForARestart(t *testing.T) {
 	t.Parallel()
 	dir, state := t.TempDir(), "state-dir $CONFIG_DIR/state"
-	d := config.Diff(siblingSections(t, dir, mirrorSection("main", "pack-gc false", state)), siblingSections(t, dir, mirrorSection("main", "", state)))
+	d := config.Diff(siblingSections(t, dir, configtest.MirrorSection("main", "pack-gc false", state)),
+		siblingSections(t, dir, configtest.MirrorSection("main", "", state)))
 	if got := strings.Join(d.Fixed, "; "); got != "storage main: changing pack-gc requires a restart" {
 		t.Errorf("the reload is refused with %q", got)
 	}

@@ -1,24 +1,20 @@
-package config_test
+package running_test
 
 import (
-	"fmt"
 	"net"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
-
-// remoteSection returns the mirror "remote", whose only backend is the ZEO server at address.
-func remoteSection(address, keys string) string {
-	return fmt.Sprintf("<raidstorage remote>\nstate-dir $CONFIG_DIR/state\n<zeoclient a>\nserver %s\n%s\n</zeoclient>\n</raidstorage>\n", address, keys)
-}
 
 // serveMemory starts a ZEO server, and returns its address.
 func serveMemory(t *testing.T) string {
@@ -53,7 +49,8 @@ func TestZEOServersAreNotPackedWhileAnotherDatabaseMayUseTheirGarbage(t *testing
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := open(t, siblingSections(t, t.TempDir(), remoteSection(serveMemory(t), c.keys), mirrorSection("other", "", "")))
+			o := configtest.Open(t, siblingSections(t, t.TempDir(), configtest.RemoteSection(serveMemory(t), c.keys),
+				configtest.MirrorSection("other", "", "")))
 			remote := o.Storages["remote"]
 			storagetest.Commit(t, remote, records{0: empty, 1: empty})
 			storagetest.Commit(t, o.Storages["other"], records{0: c.otherRoot})
@@ -71,8 +68,8 @@ func TestZEOServersAreNotPackedWhileAnotherDatabaseMayUseTheirGarbage(t *testing
 func TestDeclaringPackGCOfAZEOBackendAsksForARestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	before := siblingSections(t, dir, remoteSection("127.0.0.1:1", ""))
-	after := siblingSections(t, dir, remoteSection("127.0.0.1:1", "pack-gc false"))
+	before := siblingSections(t, dir, configtest.RemoteSection("127.0.0.1:1", ""))
+	after := siblingSections(t, dir, configtest.RemoteSection("127.0.0.1:1", "pack-gc false"))
 	if got := strings.Join(config.Diff(before, after).Fixed, "; "); got != "storage remote: changing pack-gc requires a restart" {
 		t.Errorf("the reload is refused with %q", got)
 	}
@@ -81,15 +78,15 @@ func TestDeclaringPackGCOfAZEOBackendAsksForARestart(t *testing.T) {
 func TestRefusedPackOfZEOServersNamesTheRemedyForAnUnavailableDatabase(t *testing.T) {
 	t.Parallel()
 	dir, empty := t.TempDir(), storagetest.Pickled("")
-	remote := remoteSection(serveMemory(t), "")
-	wantRefusal := func(o *config.Opened, remedy string) {
+	remote := configtest.RemoteSection(serveMemory(t), "")
+	wantRefusal := func(o *running.Opened, remedy string) {
 		t.Helper()
 		err := o.Storages["remote"].(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
 		if err == nil || !strings.Contains(err.Error(), remedy) {
 			t.Errorf("the pack has returned %v, want the remedy %q", err, remedy)
 		}
 	}
-	o := open(t, siblingSections(t, dir, remote, mirrorSection("other", "", "")))
+	o := configtest.Open(t, siblingSections(t, dir, remote, configtest.MirrorSection("other", "", "")))
 	storagetest.Commit(t, o.Storages["remote"], records{0: empty, 1: empty})
 	storagetest.Commit(t, o.Storages["other"], records{0: referenceToOne})
 	wantRefusal(o, "set pack-gc false")
@@ -100,14 +97,15 @@ func TestRefusedPackOfZEOServersNamesTheRemedyForAnUnavailableDatabase(t *testin
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	wantRefusal(open(t, siblingSections(t, dir, remote)), "bring that storage back")
+	wantRefusal(configtest.Open(t, siblingSections(t, dir, remote)), "bring that storage back")
 }
 
 // A survey would read the whole log of each database over the network.
 func TestMirrorOfZEOServersSurveysNoLogWithoutAPack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	o := open(t, siblingSections(t, dir, remoteSection(serveMemory(t), ""), mirrorSection("other", "pack-gc false", "state-dir $CONFIG_DIR/other")))
+	o := configtest.Open(t, siblingSections(t, dir, configtest.RemoteSection(serveMemory(t), ""),
+		configtest.MirrorSection("other", "pack-gc false", "state-dir $CONFIG_DIR/other")))
 	storagetest.Commit(t, o.Storages["other"], records{0: referenceToOne})
 	if err := o.Close(); err != nil { // a survey would end with the last commits, and remember the referrer
 		t.Fatal(err)

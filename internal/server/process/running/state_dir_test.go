@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -8,7 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 )
 
 // buildout is a site that zc.buildout has created, with a mirror in a part's configuration.
@@ -16,7 +17,7 @@ type buildout struct{ root, part, conf string }
 
 func newBuildout(t *testing.T) buildout {
 	t.Helper()
-	root := makeDirs(t, "var/filestorage", "second")
+	root := configtest.MakeDirs(t, "var/filestorage", "second")
 	b := buildout{root, filepath.Join(root, "parts/zeoserver"), filepath.Join(root, "parts/zeoserver/etc/zeo.conf")}
 	if err := os.WriteFile(filepath.Join(root, ".installed.cfg"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -42,7 +43,7 @@ func (b buildout) run(t *testing.T, backends ...string) {
 
 func (b buildout) load(t *testing.T) *config.Config {
 	t.Helper()
-	c, err := config.Load(b.conf, env(nil))
+	c, err := config.Load(b.conf, configtest.Env(nil))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,11 +56,11 @@ func stateDirOf(c *config.Config) string { return c.Storages[0].Kind.(*config.Mi
 func TestMembershipRecordSurvivesABuildoutRun(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
-	o := open(t, site.load(t))
+	o := configtest.Open(t, site.load(t))
 	if err := o.Mirrors["main"].Disable(t.Context(), "b", ""); err != nil {
 		t.Fatal(err)
 	}
-	oid := commit(t, o.Storages["main"], "only in a")
+	oid := configtest.Commit(t, o.Storages["main"], "only in a")
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -69,11 +70,11 @@ func TestMembershipRecordSurvivesABuildoutRun(t *testing.T) {
 		if got, want := stateDirOf(c), filepath.Join(site.root, "var/zeoserver-main-state"); got != want || len(c.Warnings) > 0 {
 			t.Errorf("members %v: the state is in %s, want %s; %v", backends, got, want, c.Warnings)
 		}
-		o := open(t, c)
+		o := configtest.Open(t, c)
 		if disabled := o.Mirrors["main"].Status().Membership.Disabled; len(disabled) != 1 || disabled[0] != "b" {
 			t.Errorf("members %v: disabled are %v", backends, disabled)
 		}
-		checkData(t, o.Storages["main"], oid, "only in a")
+		configtest.CheckData(t, o.Storages["main"], oid, "only in a")
 		if err := o.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -89,27 +90,28 @@ func TestMembershipRecordInABuildoutPartStaysValid(t *testing.T) {
 	c := site.load(t)
 	persistent := stateDirOf(c)
 	c.Storages[0].Kind.(*config.Mirror).StateDir = old
-	o := open(t, c)
-	oid := commit(t, o.Storages["main"], "kept")
+	o := configtest.Open(t, c)
+	oid := configtest.Commit(t, o.Storages["main"], "kept")
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
 	c = site.load(t)
-	if warnings := messages(c.Warnings); stateDirOf(c) != old || len(warnings) != 1 || !strings.Contains(warnings[0], "which buildout deletes") {
+	if warnings := configtest.Messages(c.Warnings); stateDirOf(c) != old || len(warnings) != 1 ||
+		!strings.Contains(warnings[0], "which buildout deletes") {
 		t.Fatalf("the state is in %s, want %s; %v", stateDirOf(c), old, warnings)
 	}
-	if err := open(t, c).Close(); err != nil {
+	if err := configtest.Open(t, c).Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.RemoveAll(old); err != nil {
 		t.Fatal(err)
 	}
 	c = site.load(t)
-	o = open(t, c)
+	o = configtest.Open(t, c)
 	if inSync := o.Mirrors["main"].Status().Membership.InSync; stateDirOf(c) != persistent || len(inSync) != 2 || len(c.Warnings) > 0 {
 		t.Errorf("the state is in %s, want %s; in sync are %v; %v", stateDirOf(c), persistent, inSync, c.Warnings)
 	}
-	checkData(t, o.Storages["main"], oid, "kept")
+	configtest.CheckData(t, o.Storages["main"], oid, "kept")
 }
 
 // Only the operator knows which of two records belongs to the mirror.
@@ -120,11 +122,11 @@ func TestTwoRecordsAreRefused(t *testing.T) {
 	for _, dir := range []string{old, persistent} {
 		c := site.load(t)
 		c.Storages[0].Kind.(*config.Mirror).StateDir = dir
-		if err := open(t, c).Close(); err != nil {
+		if err := configtest.Open(t, c).Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	_, err := config.Load(site.conf, env(nil))
+	_, err := config.Load(site.conf, configtest.Env(nil))
 	if err == nil || !strings.Contains(err.Error(), old) || !strings.Contains(err.Error(), persistent) || !strings.Contains(err.Error(), "state-dir") {
 		t.Errorf("the error is %v", err)
 	}
@@ -144,7 +146,7 @@ func TestStateDirMovesOnlyForBuildoutParts(t *testing.T) {
 	}
 	c := site.load(t)
 	c.Storages[0].Kind.(*config.Mirror).StateDir = persistent
-	if err := open(t, c).Close(); err != nil {
+	if err := configtest.Open(t, c).Close(); err != nil {
 		t.Fatal(err)
 	}
 	if got := stateDirOf(site.load(t)); got != persistent {
@@ -166,7 +168,7 @@ func TestNewDirectoriesAreForTheirOwnerAlone(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "new", "data")
 	c, _ := defaultMirror(t, dir)
-	open(t, c)
+	configtest.Open(t, c)
 	for _, path := range []string{filepath.Dir(dir), dir, dir + "/state", dir + "/1", dir + "/2"} {
 		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o700 {
 			t.Errorf("%s: %v, %v", path, info.Mode(), err)
@@ -180,7 +182,7 @@ func TestMissingInSyncBackendIsNotRecreated(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)
-	if err := open(t, c).Close(); err != nil {
+	if err := configtest.Open(t, c).Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Rename(filepath.Join(dir, "2"), filepath.Join(dir, "unmounted")); err != nil {
@@ -188,7 +190,7 @@ func TestMissingInSyncBackendIsNotRecreated(t *testing.T) {
 	}
 	c, mirror := defaultMirror(t, dir)
 	mirror.AutoRecover = false // a recovery would recreate it
-	o := open(t, c)
+	o := configtest.Open(t, c)
 	if status := o.Mirrors["1"].Status(); len(status.Membership.InSync) != 1 {
 		t.Errorf("in sync: %v", status.Membership.InSync)
 	}

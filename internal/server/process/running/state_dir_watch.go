@@ -1,4 +1,4 @@
-package jobs
+package running
 
 import (
 	"context"
@@ -32,8 +32,8 @@ type stateDirWatch struct {
 	lost  bool // at the last probe
 }
 
-// WatchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
-func WatchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
+// watchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
+func watchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
 	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
 	w.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(stateDirPoll)) {

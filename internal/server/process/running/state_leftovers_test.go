@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"encoding/json"
@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 )
 
@@ -25,7 +23,7 @@ func TestStandbyKeepsItsReferrersUntilTheLeaderHasThem(t *testing.T) {
 			offered = referrer
 			return answer
 		}
-		mirrors, _ := opening.Private[*config.Opened]().Migrating(c.host)
+		mirrors, _ := c.host.Migrating()
 		isDone := migrate.HandOverReferrers(t.Context(), mirrors, slog.New(slog.DiscardHandler), send)
 		_, err := os.Stat(referrers)
 		if isKept := err == nil; offered != "other" || isDone != (answer == nil) || isKept == isDone {

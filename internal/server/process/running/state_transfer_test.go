@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"context"
@@ -6,21 +6,21 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -69,7 +69,7 @@ func newConversion(t *testing.T, first func(dir string) string) *conversion {
 	dir := t.TempDir()
 	c := &conversion{T: t, dir: dir, state: filepath.Join(dir, "state"), etcd: new(clusterStore),
 		single: standalone(t, dir, file(dir, "main", "")), host: hosted(t, dir, file(dir, "main", "host one\n"))}
-	o, err := siblingSections(t, dir, first(dir), fileSection("other")).Open(t.Context(), nil)
+	o, err := running.Open(t.Context(), siblingSections(t, dir, first(dir), fileSection("other")), nil)
 	c.must(err)
 	storagetest.Commit(t, o.Storages["main"], records{0: storagetest.Pickled(""), 1: storagetest.Pickled("")})
 	storagetest.Commit(t, o.Storages["other"], records{0: referenceToOne})
@@ -90,7 +90,7 @@ func (c *conversion) must(err error) {
 
 // serveSingle and lead call use with the open mirror.
 func (c *conversion) serveSingle(use func(*raidstorage.Mirror)) {
-	o, err := c.single.Open(c.Context(), nil)
+	o, err := running.Open(c.Context(), c.single, nil)
 	c.must(err)
 	defer func() { c.must(o.Close()) }()
 	use(o.Mirrors["main"])
@@ -98,10 +98,10 @@ func (c *conversion) serveSingle(use func(*raidstorage.Mirror)) {
 
 func (c *conversion) lead(use func(*raidstorage.Mirror)) {
 	logger := slog.New(slog.DiscardHandler)
-	exporters, err := c.host.Export(c.Context(), logger)
+	exporters, err := running.Export(c.Context(), c.host, logger)
 	c.must(err)
 	defer func() { c.must(exporters["main/main"].Close()) }()
-	o, err := c.host.OpenTerm(c.Context(), &storeTerm{store: c.etcd}, exporters, logger, opening.Start{})
+	o, err := running.OpenTerm(c.Context(), c.host, &storeTerm{store: c.etcd}, exporters, logger, opening.Start{})
 	c.must(err)
 	defer func() { c.must(o.Close()) }()
 	use(o.Mirrors["main"])
@@ -229,7 +229,7 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 		}
 	}
 	wantMarks := func(m *raidstorage.Mirror) {
-		if oid := commit(t, m, "x"); oid <= farOID {
+		if oid := configtest.Commit(t, m, "x"); oid <= farOID {
 			t.Errorf("oid %v may have been allocated before", oid)
 		}
 	}
@@ -239,7 +239,7 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 	if got := recordOf(t, c.etcd); got.Mirror != before.Mirror || got.Last == nil || got.PackHorizon != before.PackHorizon {
 		t.Errorf("the cluster has the record %+v instead of %+v", got, before)
 	}
-	wantOnlyListedFiles(t, c.state, statekinds.OfDirectory)
+	configtest.WantOnlyListedFiles(t, c.state, statekinds.OfDirectory)
 	c.lead(wantMarks)
 	want := make(map[string]string)
 	for _, name := range statekinds.Notes(statekinds.OfData) { // the mirror has rewritten some
@@ -250,7 +250,7 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 
 	c.leaveCluster()
 	broken := standalone(t, c.dir, "open-timeout 1s\n"+file(c.dir, "main", "")+file(c.dir+"/missing", "b", "")) // it inherits, and then changes nothing
-	openFails(t, broken)
+	configtest.OpenFails(t, broken)
 	for name, text := range want {
 		var got json.RawMessage
 		c.must(statefile.Read(filepath.Join(c.state, statekinds.NoteFile(name)), &got))
@@ -259,20 +259,6 @@ func TestEveryKindOfStateSurvivesAConversionAndTheWayBack(t *testing.T) {
 		}
 	}
 	c.serveSingle(wantMarks)
-}
-
-// wantOnlyListedFiles checks that each file of a state directory is of a kind with one of the scopes.
-func wantOnlyListedFiles(t *testing.T, dir string, scopes ...statekinds.Scope) {
-	t.Helper()
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range entries {
-		if !slices.ContainsFunc(statekinds.Of(scopes...), func(k statekinds.Kind) bool { ok, _ := path.Match(k.File, e.Name()); return ok }) {
-			t.Errorf("the state directory has %s, which package statekinds does not list with a scope in %v", e.Name(), scopes)
-		}
-	}
 }
 
 // formerHost returns a server that has left a cluster, and the path of its copy of the notes.
@@ -288,7 +274,7 @@ func TestAFirstStartWaitsForNotesThatItCannotRead(t *testing.T) {
 	c, notes := formerHost(t)
 	intact, err := os.ReadFile(notes)
 	c.must(errors.Join(err, os.WriteFile(notes, []byte("{"), 0o600)))
-	if says, want := openFails(t, c.single), "run: mv "+notes; !strings.Contains(says, want) {
+	if says, want := configtest.OpenFails(t, c.single), "run: mv "+notes; !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 	c.must(os.WriteFile(notes, intact, 0o600))
@@ -318,7 +304,7 @@ func TestOnlyAFullBackendMustBeAccessibleAtAFirstStart(t *testing.T) {
 			c.must(os.WriteFile(c.dir+"/disk", nil, 0o600))
 			if role != "full" {
 				c.serveSingle(c.dropsObject)
-			} else if says := openFails(t, c.single); !strings.Contains(says, "which databases refer to this one") {
+			} else if says := configtest.OpenFails(t, c.single); !strings.Contains(says, "which databases refer to this one") {
 				t.Error(says)
 			}
 		})
@@ -386,7 +372,7 @@ func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
 	c := newConversion(t, asMirror)
 	c.must(adopt(t, c.host, c.etcd))
 	c.must(os.RemoveAll(filepath.Join(c.dir, "main.fs.notes"))) // as on a host that has only received the data
-	mirrors, _ := opening.Private[*config.Opened]().Migrating(c.host)
+	mirrors, _ := c.host.Migrating()
 	update := migrate.StandbyCopier(func(ctx context.Context, _, note string) (json.RawMessage, error) {
 		return c.etcd.ReadNote(ctx, note)
 	}, slog.New(slog.DiscardHandler))
@@ -401,7 +387,7 @@ func TestAStandbyThatBecomesASingleServerHasTheReferrers(t *testing.T) {
 func TestAHostDoesNotStartWithReferrersThatTheClusterLacks(t *testing.T) {
 	c := newConversion(t, asMirror)
 	check := func(host *config.Config) error {
-		return migrate.CheckUnadopted(opening.Private[*config.Opened]().Migrating(host))
+		return migrate.CheckUnadopted(host.Migrating())
 	}
 	c.must(os.Rename(c.state, c.state+".single"))
 	if err := check(c.host); err == nil || !strings.Contains(err.Error(), "for storage other, which is not configured") {

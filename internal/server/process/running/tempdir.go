@@ -1,7 +1,6 @@
-package config
+package running
 
 import (
-	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -15,17 +14,19 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // spool supplies the current [tempDirs] of a served storage. Its methods are safe for concurrent use.
 type spool struct {
-	here   atomic.Pointer[Storage]            // as in Config.Here
+	here   atomic.Pointer[config.Storage]     // as in Config.Here
 	mirror atomic.Pointer[raidstorage.Mirror] // nil unless the storage is a mirror that has started
 }
 
-func (s *spool) configure(c *Config, name string) { s.here.Store(&c.Here()[indexOf(c.Storages, name)]) }
+func (s *spool) configure(c *config.Config, name string) {
+	s.here.Store(&c.Here()[config.IndexOf(c.Storages, name)])
+}
 
 func (s *spool) dirs() []string { return tempDirsWithout(*s.here.Load(), s.outOfService()) }
 
@@ -41,8 +42,8 @@ func (s *spool) outOfService() (names []string) {
 	return names
 }
 
-// TempDirs is like [Config.TempDirs] for one storage of o. It follows reloads, and omits the backends that are out of service.
-func (privateAPI) TempDirs(o *Opened, name string) []string {
+// TempDirs returns the [tempDirs] of one storage of o. It follows reloads, and omits the backends that are out of service.
+func (o *Opened) TempDirs(name string) []string {
 	if s := o.current().spools[name]; s != nil {
 		return s.dirs()
 	}
@@ -50,20 +51,20 @@ func (privateAPI) TempDirs(o *Opened, name string) []string {
 }
 
 // OutOfService returns the failed and disabled backends of a mirror.
-func (privateAPI) OutOfService(o *Opened, name string) []string { return o.spools[name].outOfService() }
+func (o *Opened) OutOfService(name string) []string { return o.spools[name].outOfService() }
 
 // StandbyTempDirs is TempDirs for a host that learns from the leader which backends are out of service.
-func (privateAPI) StandbyTempDirs(c *Config, name string, outOfService []string) []string {
-	if i := indexOf(c.Storages, name); i >= 0 {
+func StandbyTempDirs(c *config.Config, name string, outOfService []string) []string {
+	if i := config.IndexOf(c.Storages, name); i >= 0 {
 		return tempDirsWithout(c.Here()[i], outOfService)
 	}
 	return nil // it has just been removed
 }
 
-func tempDirsWithout(v Storage, backends []string) []string {
-	if m, ok := v.Kind.(*Mirror); ok && len(backends) > 0 {
+func tempDirsWithout(v config.Storage, backends []string) []string {
+	if m, ok := v.Kind.(*config.Mirror); ok && len(backends) > 0 {
 		rest := *m
-		rest.Members = slices.DeleteFunc(slices.Clone(m.Members), func(b Storage) bool { return slices.Contains(backends, b.Name) })
+		rest.Members = slices.DeleteFunc(slices.Clone(m.Members), func(b config.Storage) bool { return slices.Contains(backends, b.Name) })
 		v.Kind = &rest
 	}
 	return tempDirs(v)
@@ -73,9 +74,9 @@ func tempDirsWithout(v Storage, backends []string) []string {
 // of preference. They are on the destination disks, because the system's temporary directory may be
 // small or in memory. Only the last element of each path may be missing. A storage without a disk
 // has none.
-func tempDirs(v Storage) []string {
+func tempDirs(v config.Storage) []string {
 	switch k := v.Kind.(type) {
-	case *FileStorage:
+	case *config.FileStorage:
 		switch {
 		case k.ReadOnly:
 		case k.BlobDir != "":
@@ -86,11 +87,11 @@ func tempDirs(v Storage) []string {
 		default:
 			return []string{filepath.Dir(k.Path)}
 		}
-	case *Mirror:
-		own := k.ownTempDirs()
+	case *config.Mirror:
+		own := ownTempDirs(k)
 		all := slices.Clone(own[:len(own)-1])
 		for _, m := range k.Members {
-			if f, ok := m.Kind.(*FileStorage); ok && f.BlobDir != "" {
+			if f, ok := m.Kind.(*config.FileStorage); ok && f.BlobDir != "" {
 				all = append(all, tempDirs(m)...)
 			}
 		}
@@ -103,7 +104,7 @@ func tempDirs(v Storage) []string {
 // are open. It must not be on a backend's disk, whose failure would then take out the other
 // backends too. The state directory is safe, because a mirror cannot run for long without it
 // anyway.
-func (m *Mirror) ownTempDirs() []string {
+func ownTempDirs(m *config.Mirror) []string {
 	all := []string{filepath.Join(m.StateDir, "tmp")}
 	if m.TempDir != "" {
 		all = append([]string{m.TempDir}, all...)
@@ -143,9 +144,9 @@ type leftovers struct {
 // findLeftovers returns the leftovers of v in dirs, or none if a disk hangs. Several mirrors and servers may share a
 // temp-dir. Each holds a shared lock on it while open, and its files count as leftovers only if
 // there is no other holder.
-func findLeftovers(v Storage, dirs []string) leftovers {
-	found, _ := withDiskTimeout(func() (left leftovers) {
-		if m, ok := v.Kind.(*Mirror); ok && m.TempDir != "" {
+func findLeftovers(v config.Storage, dirs []string) leftovers {
+	found, _ := config.WithDiskTimeout(func() (left leftovers) {
+		if m, ok := v.Kind.(*config.Mirror); ok && m.TempDir != "" {
 			left = lockTempDir(m.TempDir)
 			dirs = slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool { return dir == m.TempDir })
 		}
@@ -170,8 +171,8 @@ func lockTempDir(path string) leftovers {
 }
 
 // LockTempDirs keeps other servers from taking the temporary files of a host for leftovers. It returns the lock
-// of each storage. Call it after [Config.Export], which would otherwise find none.
-func (privateAPI) LockTempDirs(c *Config) map[string]io.Closer {
+// of each storage. Call it after [Export], which would otherwise find none.
+func LockTempDirs(c *config.Config) map[string]io.Closer {
 	locks := make([]resource, len(c.Storages))
 	var group sync.WaitGroup
 	for i, v := range c.Storages {
@@ -194,7 +195,7 @@ func (l leftovers) Close() error {
 }
 
 func (l leftovers) remove(logger *slog.Logger) {
-	err, ended := withDiskTimeout(func() error { return removeAll(l.files) })
+	err, ended := config.WithDiskTimeout(func() error { return removeAll(l.files) })
 	if !ended {
 		err = errors.New("its disk does not respond")
 	}
@@ -230,10 +231,35 @@ func removeAll(paths []string) error {
 	return errors.Join(errs...)
 }
 
-// withDiskTimeout returns the result of do, or false if do takes longer than diskTimeout. A mirror
-// starts without a backend whose disk hangs, so no other step may wait for that disk. The calls go to
-// various disks, so they share no guard.
-func withDiskTimeout[T any](do func() T) (result T, ended bool) {
-	result, err := diskguard.Call(context.Background(), diskguard.New(""), diskTimeout, func() (T, error) { return do(), nil }, nil)
-	return result, err == nil
+// DiskProbe returns a function that checks whether this host can write the temporary files that a
+// leader needs: uploads from clients, and blobs on their way to and from other hosts. A disk that hangs
+// fails the check after a few seconds. The function is not safe for concurrent use.
+func DiskProbe(c *config.Config) func() error {
+	var sets [][]string
+	for _, v := range c.Here() {
+		if m, ok := v.Kind.(*config.Mirror); ok {
+			sets = append(sets, tempDirs(v), ownTempDirs(m))
+		}
+	}
+	var disks tempdir.Disks
+	var err error
+	return func() error {
+		failing := err != nil
+		for _, dirs := range sets {
+			if err = disks.Probe(dirs, failing); err != nil {
+				break
+			}
+		}
+		return err
+	}
+}
+
+// TransitDirs returns, by mirror, a writable directory for the blobs that a standby exchanges with the
+// leader. It is empty where the system's temporary directory must do.
+func TransitDirs(c *config.Config) map[string]string {
+	dirs := make(map[string]string)
+	for name, m := range config.Mirrors(c.Storages) {
+		dirs[name], _ = config.WithDiskTimeout(func() string { return firstWritable(ownTempDirs(m)) })
+	}
+	return dirs
 }

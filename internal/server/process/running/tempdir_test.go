@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -12,13 +12,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 func TestTempDirsAreOnTheBlobDisks(t *testing.T) {
 	t.Parallel()
-	c := load(t, `
+	c := configtest.Load(t, `
 <zeo>
   address 1
 </zeo>
@@ -47,7 +48,7 @@ func TestTempDirsAreOnTheBlobDisks(t *testing.T) {
 <mappingstorage m2/>
 `, nil)
 	want := map[string][]string{"m": {"/t", "/1/blobs/tmp/.", "/2/blobs/tmp/.", "/s/tmp"}, "f": {"/"}}
-	if d := cmp.Diff(c.TempDirs(), want); d != "" {
+	if d := cmp.Diff(running.TempDirs(c), want); d != "" {
 		t.Error(d)
 	}
 }
@@ -56,7 +57,7 @@ func TestStartupRemovesStaleTemporaryFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)
-	if err := open(t, c).Close(); err != nil {
+	if err := configtest.Open(t, c).Close(); err != nil {
 		t.Fatal(err)
 	}
 	temp := filepath.Join(dir, "2", "blobs", "tmp")
@@ -65,7 +66,7 @@ func TestStartupRemovesStaleTemporaryFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	open(t, c)
+	configtest.Open(t, c)
 	entries, err := os.ReadDir(temp)
 	if err != nil || len(entries) != 1 || entries[0].Name() != "BUD5.tmp" { // belongs to a Python client
 		t.Errorf("left are %v, %v", entries, err)
@@ -77,10 +78,10 @@ func TestBlobsAreSpooledElsewhereAfterADiskIsLost(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)
-	if err := open(t, c).Close(); err != nil { // creates the directories
+	if err := configtest.Open(t, c).Close(); err != nil { // creates the directories
 		t.Fatal(err)
 	}
-	listener := serve(t, c)[0]
+	listener := configtest.Serve(t, c)[0]
 	if err := os.RemoveAll(filepath.Join(dir, "1")); err != nil {
 		t.Fatal(err)
 	}
@@ -110,11 +111,11 @@ func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answers := make(chan struct{})
 		began := time.Now()
-		if config.WithDiskTimeout(func() { <-answers }) || time.Since(began) > time.Minute {
+		if running.EndsWithinDiskTimeout(func() { <-answers }) || time.Since(began) > time.Minute {
 			t.Errorf("the call to a hung disk returned after %v, want a timeout within a minute", time.Since(began))
 		}
 		close(answers)
-		if !config.WithDiskTimeout(func() {}) {
+		if !running.EndsWithinDiskTimeout(func() {}) {
 			t.Error("a disk that answers passes for one that hangs")
 		}
 	})
@@ -124,10 +125,10 @@ func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 func TestStartupKeepsTheUploadsOfOtherServers(t *testing.T) {
 	t.Parallel()
 	temp := filepath.Join(t.TempDir(), "temp")
-	site := func() *config.Opened {
+	site := func() *running.Opened {
 		c, mirror := defaultMirror(t, t.TempDir())
 		mirror.TempDir = temp
-		return open(t, c)
+		return configtest.Open(t, c)
 	}
 	first, upload := site(), filepath.Join(temp, "zeoserver-blob-12")
 	if err := os.WriteFile(upload, nil, 0o600); err != nil {

@@ -1,4 +1,4 @@
-package jobs
+package running
 
 import (
 	"context"
@@ -30,8 +30,8 @@ type selfPacking struct {
 	stop func()
 }
 
-// OpenTemporary returns an empty storage in memory that packs itself until it is closed.
-func OpenTemporary(name string, logger *slog.Logger) storage.Storage {
+// openTemporary returns an empty storage in memory that packs itself until it is closed.
+func openTemporary(name string, logger *slog.Logger) storage.Storage {
 	s := &selfPacking{Storage: memstorage.New(name)}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		if err := s.packLoop(ctx); ctx.Err() == nil {

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"errors"
@@ -8,14 +8,15 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // withSessions runs f in simulated time on the temporary storage of a file as plone.recipe.zeoserver writes it.
 func withSessions(t *testing.T, f func(t *testing.T, s raidstorage.Storage)) {
-	cfg := load(t, "%import tempstorage\n<zeo>\naddress 127.0.0.1:1\n</zeo>\n<temporarystorage temp>\nname temporary storage for sessioning\n</temporarystorage>\n", nil)
-	synctest.Test(t, func(t *testing.T) { f(t, open(t, cfg).Storages["temp"]) })
+	cfg := configtest.Load(t, "%import tempstorage\n<zeo>\naddress 127.0.0.1:1\n</zeo>\n<temporarystorage temp>\nname temporary storage for sessioning\n</temporarystorage>\n", nil)
+	synctest.Test(t, func(t *testing.T) { f(t, configtest.Open(t, cfg).Storages["temp"]) })
 }
 
 func sizeOf(t *testing.T, s raidstorage.Storage) (objects, bytes int64) {
@@ -51,7 +52,7 @@ func TestTemporaryStorageDropsOldRevisionsAndGarbage(t *testing.T) {
 				if objects, _ := sizeOf(t, s); objects != c.objects {
 					t.Errorf("%d objects, want %d", objects, c.objects)
 				}
-				checkData(t, s, 0, c.record("new"))
+				configtest.CheckData(t, s, 0, c.record("new"))
 			})
 		})
 	}
@@ -74,7 +75,7 @@ func TestTemporaryStorageIsBoundedUnderHeavyWrites(t *testing.T) {
 func TestTemporaryStorageIsNoBackend(t *testing.T) {
 	t.Parallel()
 	text := "<zeo>\naddress 127.0.0.1:1\n</zeo>\n<raidstorage>\n<temporarystorage a/>\n</raidstorage>\n"
-	_, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(nil))
+	_, err := config.Load(configtest.Write(t, map[string]string{"zeo.conf": text}), configtest.Env(nil))
 	if all, ok := errors.AsType[*config.Error](err); !ok || len(all.Faults) != 1 || !strings.Contains(err.Error(), "cannot be a backend") {
 		t.Errorf("Load: %v", err)
 	}

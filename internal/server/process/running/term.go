@@ -1,4 +1,4 @@
-package config
+package running
 
 import (
 	"context"
@@ -19,13 +19,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
-
-// leaderOpenTimeout is the default of open-timeout in a cluster. It is short, so that the backend
-// of a dead host does not delay a failover. The backend rejoins automatically later.
-const leaderOpenTimeout = 2 * time.Second
 
 // backendCacheBytes is the client cache of a remote backend, the same as the default of a
 // <zeoclient>.
@@ -44,57 +41,59 @@ type Term interface {
 // reforcer is an optional interface of a Term. It supplies raidstorage.Config.ForceAgain.
 type reforcer interface{ ForcedAnew() bool }
 
-// OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets
-// local backends from exporters, the result of [Config.Export], and remote backends from the cluster
+// OpenTerm opens the mirrors on the leader, as [Open] does on a standalone server. It gets
+// local backends from exporters, the result of [Export], and remote backends from the cluster
 // ports of their hosts.
-func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger,
-	start opening.Start,
+func OpenTerm(
+	ctx context.Context, c *config.Config, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger, start opening.Start,
 ) (*Opened, error) {
 	return newOpened(term, exporters).openAll(ctx, c, logger, start)
 }
 
 // Backends returns the backends of the named mirror, so that a server can examine them before it opens
-// the mirror. term and exporters are those of [Config.OpenTerm], or nil on a standalone server.
-func (c *Config) Backends(mirror string, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger) ([]storage.Backend, error) {
-	var k *Mirror
-	if i := indexOf(c.Storages, mirror); i >= 0 {
-		k, _ = c.Storages[i].Kind.(*Mirror)
+// the mirror. term and exporters are those of [OpenTerm], or nil on a standalone server.
+func Backends(
+	c *config.Config, mirror string, term Term, exporters map[string]*remote.Exporter, logger *slog.Logger,
+) ([]storage.Backend, error) {
+	var k *config.Mirror
+	if i := config.IndexOf(c.Storages, mirror); i >= 0 {
+		k, _ = c.Storages[i].Kind.(*config.Mirror)
 	}
 	if k == nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "there is no mirror " + mirror}
 	}
-	cfg, err := k.config(mirror, logger)
+	cfg, err := MirrorConfig(k, mirror, logger)
 	if term != nil {
-		cfg, err = c.termConfig(newOpened(term, exporters), k, mirror, term, logger)
+		cfg, err = termConfig(c, newOpened(term, exporters), k, mirror, term, logger)
 	}
 	return cfg.Backends, err
 }
 
 // termConfig returns the configuration of a mirror for a term.
-func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, logger *slog.Logger) (raidstorage.Config, error) {
-	defer resignIfDiskHangs(term, k.ownTempDirs())()
-	cfg, err := c.termBackends(o, k, name, logger)
+func termConfig(c *config.Config, o *Opened, k *config.Mirror, name string, term Term, logger *slog.Logger) (raidstorage.Config, error) {
+	defer resignIfDiskHangs(term, ownTempDirs(k))()
+	cfg, err := configWithHosts(c, o, k, name, logger)
 	if err != nil {
 		return cfg, err
 	}
-	cfg.StateDir, cfg.Membership, cfg.CountStale = "", term.Register(name), k.countsStale()
+	cfg.StateDir, cfg.Membership, cfg.CountStale = "", term.Register(name), countsStale(k)
 	if t, ok := term.(reforcer); ok {
 		cfg.ForceAgain = t.ForcedAnew()
 	}
 	return cfg, nil
 }
 
-// termBackends returns the configuration of a mirror whose backends are opened through their hosts.
+// configWithHosts returns the configuration of a mirror whose backends are opened through their hosts.
 // They register with o when they are opened.
-func (c *Config) termBackends(o *Opened, k *Mirror, name string, logger *slog.Logger) (raidstorage.Config, error) {
-	cfg, err := k.config(name, logger)
+func configWithHosts(c *config.Config, o *Opened, k *config.Mirror, name string, logger *slog.Logger) (raidstorage.Config, error) {
+	cfg, err := MirrorConfig(k, name, logger)
 	if err != nil {
 		return cfg, err
 	}
-	cfg.TempDir = firstWritable(k.ownTempDirs())
+	cfg.TempDir = firstWritable(ownTempDirs(k))
 	for i, v := range k.Members {
-		backend := MemberName(name, v.Name)
-		open, err := c.termOpener(o, backend, v.Host, k.clientOptions(cfg.TempDir, logger.With("backend", v.Name)))
+		backend := config.MemberName(name, v.Name)
+		open, err := termOpener(c, o, backend, v.Host, clientOptions(k, cfg.TempDir, logger.With("backend", v.Name)))
 		if err != nil {
 			return cfg, err
 		}
@@ -117,14 +116,14 @@ func (c *Config) termBackends(o *Opened, k *Mirror, name string, logger *slog.Lo
 
 // countsStale returns raidstorage.Config.CountStale: it is set in a cluster, unless start-quorum is given.
 // It is not part of Digest, because hosts that differ in it can take over from each other.
-func (m *Mirror) countsStale() bool {
-	return m.StartQuorum == 0 && slices.ContainsFunc(m.Members, func(v Storage) bool { return v.Host != "" })
+func countsStale(m *config.Mirror) bool {
+	return m.StartQuorum == 0 && slices.ContainsFunc(m.Members, func(v config.Storage) bool { return v.Host != "" })
 }
 
 // termOpener returns a function that opens a backend through its host's exporter. Each open
 // confirms that the term is still current, because a restarted host has forgotten all terms and
 // would export to a stale leader.
-func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Options) (func(context.Context) (storage.Storage, error), error) {
+func termOpener(c *config.Config, o *Opened, name, host string, client zeoclient.Options) (openFunc, error) {
 	term := o.term
 	if host == c.Cluster.Self {
 		exporter := o.backends.exporters[name]
@@ -142,7 +141,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 			return s, nil
 		}, nil
 	}
-	i := slices.IndexFunc(c.Cluster.Hosts, func(h Host) bool { return h.Name == host })
+	i := slices.IndexFunc(c.Cluster.Hosts, func(h config.Host) bool { return h.Name == host })
 	if i < 0 {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "there is no host " + host}
 	}
@@ -167,13 +166,11 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 	}, nil
 }
 
-const diskTimeout = limits.DiskTimeout
-
-// resignIfDiskHangs gives up the leadership unless done is called within diskTimeout. A call to a
+// resignIfDiskHangs gives up the leadership unless done is called within limits.DiskTimeout. A call to a
 // hung disk cannot be cancelled. Abandoning it instead, and retrying in every term, would leak a
 // thread each time.
 func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
-	return pausetimer.AfterFunc(diskTimeout, func() {
+	return pausetimer.AfterFunc(limits.DiskTimeout, func() {
 		_ = term.Notice(&cluster.StalledError{Reason: "no response from the disk that holds " + strings.Join(dirs, " or ")})
 	}).Stop
 }
@@ -185,20 +182,20 @@ type termBackends struct {
 	firstDial sync.Once
 	dialTLS   func() (*tls.Config, error) // set by firstDial
 
-	mu          sync.Mutex // guards the fields below
-	hosts       []Host     // as of the last reload
+	mu          sync.Mutex    // guards the fields below
+	hosts       []config.Host // as of the last reload
 	open        map[string]storage.Storage
 	unreachable map[string]net.Addr // backends whose host could not be dialled, with its address
 }
 
 // clientTLS returns the configuration for dialing a backend. All backends share one certificate and its sessions.
-func (s *termBackends) clientTLS(c *Cluster) (*tls.Config, error) {
-	s.firstDial.Do(func() { s.dialTLS = c.DialTLS() })
+func (s *termBackends) clientTLS(c *config.Cluster) (*tls.Config, error) {
+	s.firstDial.Do(func() { s.dialTLS = config.DialTLS(c) })
 	return s.dialTLS()
 }
 
 // setHosts records the hosts after a reload.
-func (s *termBackends) setHosts(hosts []Host) {
+func (s *termBackends) setHosts(hosts []config.Host) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hosts = hosts
@@ -206,10 +203,10 @@ func (s *termBackends) setHosts(hosts []Host) {
 }
 
 // address returns the current address of h's cluster port.
-func (s *termBackends) address(h Host) string {
+func (s *termBackends) address(h config.Host) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i := slices.IndexFunc(s.hosts, func(now Host) bool { return now.Name == h.Name }); i >= 0 {
+	if i := slices.IndexFunc(s.hosts, func(now config.Host) bool { return now.Name == h.Name }); i >= 0 {
 		h = s.hosts[i]
 	}
 	return h.Address.String()
@@ -228,7 +225,7 @@ func (s *termBackends) get(name string) storage.Storage {
 }
 
 // MirrorStands returns nil if all in-sync backends of one of o.Mirrors confirm that no later term than that of
-// [Config.OpenTerm] had begun when it was called. This is sufficient because a new leader first fences
+// [OpenTerm] had begun when it was called. This is sufficient because a new leader first fences
 // every backend that it continues with, and stops using the others.
 //
 // It fails while a membership update is in doubt: the in-sync set is then unknown, and a new leader may
@@ -244,7 +241,7 @@ func (o *Opened) MirrorStands(ctx context.Context, mirror string) error {
 	errs := make([]error, len(record.InSync))
 	var wg sync.WaitGroup
 	for i, backend := range record.InSync {
-		name := MemberName(mirror, backend)
+		name := config.MemberName(mirror, backend)
 		wg.Go(func() {
 			s := o.backends.get(name)
 			if s == nil {
@@ -272,7 +269,7 @@ func (s *termBackends) recordDial(backend string, err error) {
 	}
 }
 
-// Retry cancels the retry backoff of a backend that is named as by [MemberName].
+// Retry cancels the retry backoff of a backend that is named as by [config.MemberName].
 func (o *Opened) Retry(backend string) {
 	mirror, name, _ := strings.Cut(backend, "/")
 	if m := o.Mirrors[mirror]; m != nil {
@@ -281,7 +278,7 @@ func (o *Opened) Retry(backend string) {
 }
 
 // RetryReachable dials the hosts that refused or ignored the last connection attempt, and cancels the
-// retry backoff of the backends whose host accepts connections again. It is for mirrors from [Config.OpenTerm].
+// retry backoff of the backends whose host accepts connections again. It is for mirrors from [OpenTerm].
 func (o *Opened) RetryReachable(ctx context.Context) {
 	o.backends.mu.Lock()
 	unreachable := maps.Clone(o.backends.unreachable)

@@ -1,4 +1,4 @@
-package config_test
+package running_test
 
 import (
 	"context"
@@ -10,15 +10,16 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 // slowTerm simulates slow mirror directories. It delays Register, which is called together with the
 // directory checks.
 type slowTerm struct {
-	config.Term
+	running.Term
 	answers time.Duration
 	told    error
 }
@@ -40,7 +41,7 @@ func TestHostWithAHungDiskYieldsTheLeaderLock(t *testing.T) {
 		c := &config.Config{Cluster: &config.Cluster{Self: "one"}, Storages: []config.Storage{{Name: "main", Kind: &config.Mirror{StateDir: dir}}}}
 		for _, answers := range []time.Duration{time.Second, time.Hour} {
 			term := &slowTerm{answers: answers}
-			if _, err := c.OpenTerm(t.Context(), term, nil, slog.New(slog.DiscardHandler), opening.Start{}); err == nil {
+			if _, err := running.OpenTerm(t.Context(), c, term, nil, slog.New(slog.DiscardHandler), opening.Start{}); err == nil {
 				t.Error("a mirror without members was opened")
 			}
 			time.Sleep(time.Minute)
@@ -73,7 +74,7 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := hosted(t, dir, file(dir, "a", "host one\n")+file(dir, "b", "host one\n"))
-	exporters, err := c.Export(t.Context(), slog.New(slog.DiscardHandler))
+	exporters, err := running.Export(t.Context(), c, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +86,7 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 		}
 	}()
 	term := new(oneTerm)
-	o, err := c.OpenTerm(t.Context(), term, exporters, slog.New(slog.DiscardHandler), opening.Start{})
+	o, err := running.OpenTerm(t.Context(), c, term, exporters, slog.New(slog.DiscardHandler), opening.Start{})
 	if err != nil {
 		t.Fatal(err)
 	}
