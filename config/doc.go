@@ -1,10 +1,13 @@
-// Package config reads the ZConfig files that ZEO servers use, and opens the storages, mirrors,
-// listeners and log that they describe.
+// Package config reads the ZConfig files that ZEO servers use, and opens the storages, mirrors and listeners that
+// they describe.
 //
-// Programs can rely on [Load], [Check], [Config.Open], [Server.Listen] and [Opened.Reload], and on the
-// types that these need. Everything else exists for the program zeoraid, and can change in any release.
+// [Load] reads a file, and [Check] also finds what would prevent a start. [Config.Open] opens the storages, and
+// [Opened.Reload] applies an edited file to them. Server.ZEO returns the settings for package zeoserver, and
+// Server.Listen opens its listeners; see [Server].
 //
-// The files run_*.go open and reload what the others have parsed, and package jobs runs the background work.
+// The types of the sections are aliases. To list the fields and methods of one, run for example:
+//
+//	go doc github.com/zeoraid/raidstorage/internal/server/process/config.Mirror
 //
 // An existing ZEO server's file can be used as it is. The line syntax, %define, %include,
 // $(ENVIRONMENT) and the datatypes follow ZConfig 4.3, and the sections follow ZEO 6.3 and ZODB 6.5.
