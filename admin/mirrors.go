@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/server/process/adminctl"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -88,9 +89,13 @@ type privateAPI struct{}
 
 type privateLink = opening.Link[privateAPI]
 
-// SetClosed reports a mirror of s as failed, with the current result of why. It cancels the mirror's operations,
-// and waits for them until ctx is done.
-func (privateAPI) SetClosed(ctx context.Context, s *Server, name string, why func() string) error {
+// Control returns the server process's control of s.
+func (privateAPI) Control(s *Server) adminctl.Control { return control{s} }
+
+// control implements [adminctl.Control].
+type control struct{ *Server }
+
+func (s control) SetClosed(ctx context.Context, name string, why func() string) error {
 	e := s.entry(name)
 	e.monitor = nil
 	e.scheduler = nil
@@ -100,8 +105,7 @@ func (privateAPI) SetClosed(ctx context.Context, s *Server, name string, why fun
 	return s.cancelJobs(ctx, name)
 }
 
-// Remove forgets a mirror of s. It cancels the mirror's operations, and waits for them until ctx is done.
-func (privateAPI) Remove(ctx context.Context, s *Server, name string) error {
+func (s control) Remove(ctx context.Context, name string) error {
 	_ = s.cancelJobs(ctx, name) // they record their results in the entry
 	s.mu.Lock()
 	all := maps.Clone(s.entries())
@@ -111,8 +115,7 @@ func (privateAPI) Remove(ctx context.Context, s *Server, name string) error {
 	return s.cancelJobs(ctx, name)
 }
 
-// SetStateDirs replaces [Config.StateDirs].
-func (privateAPI) SetStateDirs(s *Server, dirs map[string]string) { s.growth.set(dirs) }
+func (s control) SetStateDirs(dirs map[string]string) { s.growth.set(dirs) }
 
 // cancelJobs cancels the operations of a mirror, and waits for them until ctx is done.
 func (s *Server) cancelJobs(ctx context.Context, name string) error {
@@ -123,8 +126,7 @@ func (s *Server) cancelJobs(ctx context.Context, name string) error {
 	return awaitJobs(ctx, own)
 }
 
-// SetOpen adds a mirror to s, or replaces a closed one. What s has learned about its data no longer holds.
-func (privateAPI) SetOpen(s *Server, name string, m *raidstorage.Mirror, disks *monitor.Monitor, scheduler *autopack.Scheduler) {
+func (s control) SetOpen(name string, m *raidstorage.Mirror, disks *monitor.Monitor, scheduler *autopack.Scheduler) {
 	s.scans.update(name, func(u *usageScan) { u.Last = nil })
 	s.setEntry(name, newMirrorEntry(m, disks, scheduler))
 }

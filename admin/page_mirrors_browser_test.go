@@ -73,7 +73,7 @@ func pageKeepsViewOnMirror(t *testing.T, b *browser) {
 		b.open(address)
 		b.click("nav a", view)
 		b.await("document.querySelector('.loaded .view')")
-		opening.Private[*admin.Server]().SetOpen(control, "archive", archive, nil, nil)
+		opening.Private[*admin.Server]().Control(control).SetOpen("archive", archive, nil, nil)
 		b.awaitRefresh()
 		b.want("document.querySelector('.choices [aria-current]').innerText === 'main'")
 		b.want("[...document.querySelectorAll('nav a, tbody a')].every(a => a.search.includes('mirror=main'))")
