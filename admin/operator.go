@@ -10,9 +10,7 @@ import (
 	"strings"
 )
 
-// RequireOperator restricts s to operators while isPrivate returns true, unless s has a token. It must precede
-// [Server.Serve] and [Server.Lead].
-func (privateAPI) RequireOperator(s *Server, isPrivate func() bool) {
+func (s control) RequireOperator(isPrivate func() bool) {
 	if s.cfg.Token == "" {
 		s.isPrivate = isPrivate
 	}

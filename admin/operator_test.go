@@ -16,7 +16,7 @@ import (
 func TestPrivateLeaderTakesOnlyRequestsThatAStandbyHasChecked(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	opening.Private[*admin.Server]().RequireOperator(r.server, func() bool { return true })
+	opening.Private[*admin.Server]().Control(r.server).RequireOperator(func() bool { return true })
 	for call, want := range map[string]int{
 		`{"at":"127.0.0.1:8180"}`:                       http.StatusForbidden, // as 0.9.0 forwards the request of any user
 		`{"at":"127.0.0.1:8180","operator":true}`:       http.StatusOK,

@@ -16,8 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/conffile"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -28,14 +27,14 @@ const addHelp = "It inserts a section into the file of -config, changes nothing 
 
 func (e env) add(ctx context.Context, args []string) int {
 	return e.dispatch(ctx, "zeoraid add", args, []subcommand{
-		{opening.AddDatabase, "serve another database", e.addDatabase},
-		{opening.AddBackend, "give a mirror another replica", e.addBackend},
-		{opening.AddBackup, "back a mirror up continuously", e.addBackup},
+		{config.AddDatabase, "serve another database", e.addDatabase},
+		{config.AddBackend, "give a mirror another replica", e.addBackend},
+		{config.AddBackup, "back a mirror up continuously", e.addBackup},
 	})
 }
 
 func (e env) addDatabase(ctx context.Context, args []string) int {
-	c := e.newAddCommand(opening.AddDatabase, "NAME DIR...", "Adds the mirror NAME, with an empty backend in each DIR.\n"+
+	c := e.newAddCommand(config.AddDatabase, "NAME DIR...", "Adds the mirror NAME, with an empty backend in each DIR.\n"+
 		"In a cluster, give one DIR for all hosts that have backends, or one for each.\n")
 	c.set.StringVar(&c.Site, "site", "", "`NAME` of the database's <site>; by default a new site, if the file declares any")
 	c.set.StringVar(&c.Database, "as", "", "`NAME` of its <zodb_db> in zope.conf; by default main in a new site, and otherwise\nthe name of the mirror")
@@ -50,14 +49,14 @@ func (e env) addDatabase(ctx context.Context, args []string) int {
 }
 
 func (e env) addBackend(ctx context.Context, args []string) int {
-	c := e.newAddCommand(opening.AddBackend, "DIR", "Adds a backend in DIR, which the server fills while clients work.\n")
+	c := e.newAddCommand(config.AddBackend, "DIR", "Adds a backend in DIR, which the server fills while clients work.\n")
 	c.set.StringVar(&c.Role, "role", "", "`ROLE` of the backend: full (the default), async or spare")
 	c.set.StringVar(&c.Host, "on", "", "`NAME` of the backend's host in a cluster; by default this host")
 	return c.extend(ctx, args)
 }
 
 func (e env) addBackup(ctx context.Context, args []string) int {
-	c := e.newAddCommand(opening.AddBackup, "URL", "Adds a backup, and creates its archive. URL is a directory or s3://BUCKET/PREFIX.\n")
+	c := e.newAddCommand(config.AddBackup, "URL", "Adds a backup, and creates its archive. URL is a directory or s3://BUCKET/PREFIX.\n")
 	c.set.StringVar(&c.KeyFile, "key-file", "", "encrypt the archive with the key in `FILE`, which is generated unless it exists")
 	return c.extend(ctx, args)
 }
@@ -65,7 +64,7 @@ func (e env) addBackup(ctx context.Context, args []string) int {
 // addCommand is one run of "zeoraid add".
 type addCommand struct {
 	env
-	opening.Edit
+	config.Edit
 	set    *flag.FlagSet
 	server adminFlags
 	self   string // the flag -host
@@ -101,7 +100,7 @@ func (c *addCommand) run(ctx context.Context, places []string) int {
 		return usageError(c.set, "an argument is empty")
 	}
 	for _, place := range places {
-		if c.Kind != opening.AddBackup || archiveurl.Scheme(place) == "" {
+		if c.Kind != config.AddBackup || archiveurl.Scheme(place) == "" {
 			place = cmdline.Path(place)
 		}
 		c.Places = append(c.Places, place)
@@ -115,7 +114,7 @@ func (c *addCommand) run(ctx context.Context, places []string) int {
 		return c.refuse(err)
 	}
 	defer file.Close()
-	if c.Edit, c.cfg, err = opening.Private[*config.Opened]().Add(c.path, file.Text, c.self, c.Addition); err != nil {
+	if c.Edit, c.cfg, err = config.Add(c.path, file.Text, c.self, c.Addition); err != nil {
 		return c.refuse(err)
 	}
 	if slices.Contains(containerConfigs(), c.path) {
@@ -146,10 +145,10 @@ func (c *addCommand) explainEdit(obstacle string) int {
 	printLine(c.stderr, "%s: cannot edit %s, because %s; nothing was changed", c.set.Name(), c.path, obstacle)
 	c.printInsertions()
 	prepare := cmdline.Other("mkdir", append([]string{"-p", "-m", "750"}, c.Dirs...)...)
-	if c.Kind == opening.AddBackup {
+	if c.Kind == config.AddBackup {
 		prepare = cmdline.Build(append([]string{"backup", "init"}, cmdline.ArchiveArgs(c.Places[0], c.KeyFile)...)...)
 	}
-	if c.Kind == opening.AddBackup || len(c.Dirs) > 0 {
+	if c.Kind == config.AddBackup || len(c.Dirs) > 0 {
 		c.printHint("as the server's user, run: " + prepare)
 	}
 	c.printHint("add these lines to the file, or to what generates it, and run: " + c.command("reload"))
@@ -232,8 +231,8 @@ func (c *addCommand) checkServer(ctx context.Context) (isRunning bool, _ error) 
 
 // checkEdit validates the edited file, and prints the warnings that the text before does not have.
 func (c *addCommand) checkEdit(before string) error {
-	old, oldErr := opening.Private[*config.Opened]().CheckText(c.path, before, c.self)
-	r, err := opening.Private[*config.Opened]().CheckText(c.path, c.Text, c.self)
+	old, oldErr := config.CheckText(c.path, before, c.self)
+	r, err := config.CheckText(c.path, c.Text, c.self)
 	if err := cmp.Or(oldErr, err); err != nil {
 		return err
 	}
@@ -243,7 +242,7 @@ func (c *addCommand) checkEdit(before string) error {
 	printFaults(c.stderr, "warning", slices.DeleteFunc(r.Warnings, func(w config.Fault) bool {
 		return slices.ContainsFunc(old.Warnings, func(known config.Fault) bool { return known.Message == w.Message })
 	}))
-	if c.cfg.Cluster == nil && c.Kind != opening.AddBackup {
+	if c.cfg.Cluster == nil && c.Kind != config.AddBackup {
 		backends := c.mirror().Members
 		known := sharedFileSystems(backends[:len(backends)-len(c.Dirs)])
 		for _, text := range sharedFileSystems(backends)[len(known):] {
@@ -293,7 +292,7 @@ func (c *addCommand) reportUncertain(err error) int {
 func (c *addCommand) printClusterSteps() {
 	words := []string{"add", c.Kind}
 	values := []string{"-mirror", c.Mirror, "-name", c.Name, "-on", c.Host, "-role", c.Role, "-key-file", c.KeyFile}
-	if c.Kind == opening.AddDatabase {
+	if c.Kind == config.AddDatabase {
 		words, values = append(words, c.Mirror), []string{"-site", c.Site, "-as", c.Database}
 	}
 	words = slices.Concat(words, c.Places, []string{"-config", c.path})
@@ -310,7 +309,7 @@ func (c *addCommand) printClusterSteps() {
 		words = append(words, "-host", "NAME")
 	}
 	steps = append(steps, "On each host that lacks the section, run: "+cmdline.Build(words...))
-	if c.Kind == opening.AddBackend {
+	if c.Kind == config.AddBackend {
 		steps = append(steps, "Restart host "+c.Host+". If it leads, first run: "+c.command("switchover"))
 	}
 	printSteps(c.stdout, append(steps, "Then, on any host, run: "+c.command("reload")))

@@ -15,10 +15,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -35,11 +34,11 @@ func (c *addCommand) prepare(ctx context.Context) error {
 		return fmt.Errorf("the server's files belong to user %d; run this command as that user, or as root", uid)
 	}
 	o := fileOwner{uid, gid}
-	if c.Kind == opening.AddBackup {
+	if c.Kind == config.AddBackup {
 		return c.prepareArchive(ctx, o)
 	}
 	dirs := c.Dirs
-	if c.Kind == opening.AddDatabase { // the server may be unable to write its parent
+	if c.Kind == config.AddDatabase { // the server may be unable to write its parent
 		dirs = append(slices.Clone(dirs), c.mirror().StateDir)
 	}
 	for _, dir := range dirs {

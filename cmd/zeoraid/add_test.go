@@ -8,8 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 )
 
@@ -37,11 +36,11 @@ func TestAddOnlyInsertsIntoFilesAsPeopleWriteThem(t *testing.T) {
 	dir := t.TempDir()
 	path, r := dir+"/zeoraid.conf", rand.New(rand.NewPCG(seeded.Seed(t), 0))
 	must(t, os.Mkdir(dir+"/c $HERE", 0o700)) // or the name would look mistyped
-	additions := map[string]opening.Addition{
-		"add backend":               {Kind: opening.AddBackend, Places: []string{dir + "/c $HERE"}},
-		"add backup":                {Kind: opening.AddBackup, Places: []string{dir + "/archive"}},
-		"adding a storage":          {Kind: opening.AddDatabase, Mirror: "Shop", Places: []string{dir + "/d", dir + "/e"}},
-		"database shop of site old": {Kind: opening.AddDatabase, Mirror: "shop", Site: "old", Database: "shop", Places: []string{dir + "/d", dir + "/e"}},
+	additions := map[string]config.Addition{
+		"add backend":               {Kind: config.AddBackend, Places: []string{dir + "/c $HERE"}},
+		"add backup":                {Kind: config.AddBackup, Places: []string{dir + "/archive"}},
+		"adding a storage":          {Kind: config.AddDatabase, Mirror: "Shop", Places: []string{dir + "/d", dir + "/e"}},
+		"database shop of site old": {Kind: config.AddDatabase, Mirror: "shop", Site: "old", Database: "shop", Places: []string{dir + "/d", dir + "/e"}},
 	}
 	for range seeded.Size(5, 60) {
 		text := handWritten(r, dir)
@@ -49,12 +48,12 @@ func TestAddOnlyInsertsIntoFilesAsPeopleWriteThem(t *testing.T) {
 		old, err := config.Load(path, config.Options{})
 		must(t, err)
 		for want, a := range additions {
-			edit, cfg, err := opening.Private[*config.Opened]().Add(path, text, "", a)
+			edit, cfg, err := config.Add(path, text, "", a)
 			if err != nil {
 				t.Fatalf("%s: %v in %q", want, err, text)
 			}
 			d := config.Diff(old, cfg)
-			declared := a.Site != "" || a.Kind == opening.AddDatabase && old.Sites != nil
+			declared := a.Site != "" || a.Kind == config.AddDatabase && old.Sites != nil
 			if len(d.Changes)+len(d.Fixed) != 1 || !strings.Contains(fmt.Sprint(d), want) || (len(d.Sites) == 1) != declared {
 				t.Fatalf("%s: the difference is %+v in %q", want, d, edit.Text)
 			}

@@ -83,9 +83,9 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/process.go serve",                      // the process ends
 		"cmd/zeoraid/internal/member/process.go look",                       // waits itself
 		"cmd/zeoraid/internal/member/etcd.go serveAPI",                      // the process ends
-		"config/run_tempdir.go LockTempDirs",                                // waits itself
-		"config/run_start.go openStorages",                                  // waits itself
-		"config/run_open.go closeConcurrently",                              // waits itself
+		"internal/server/process/running/tempdir.go LockTempDirs",           // waits itself
+		"internal/server/process/running/start.go openStorages",             // waits itself
+		"internal/server/process/running/open.go closeConcurrently",         // waits itself
 		"archive/archiver.go follow",                                        // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",           // pipeline.close waits
 		"archive/precheck.go loadEnds",                                      // waits itself
@@ -150,17 +150,18 @@ func starters() []string {
 		"door/monitor.go pingStorage",                                       // waits itself
 		"door/relay.go relay",                                               // waits itself
 		"door/relay.go readEarlyInput",                                      // earlyInput.stop waits
-		"config/blob_dir.go recordNewBlobDirs",                              // waits itself
+		"internal/server/process/running/blob_dir.go recordNewBlobDirs",     // waits itself
 		"internal/mirror/backups/set.go Start",                              // Set.Close waits
 		"internal/mirror/backups/set.go startRunnersLocked",                 // Set.Close waits, unless a disk hangs
 		"internal/mirror/backups/set.go watchClaims",                        // waits itself
 		"internal/inspect/past/together.go RewindAll",                       // waits itself
 		"internal/mirror/backups/set.go runWithKey",                         // waits itself
-		"config/run_term.go MirrorStands",                                   // waits itself
+		"internal/server/process/running/term.go MirrorStands",              // waits itself
 		"internal/state/migrate/referrers.go StartCopier",                   // Close waits
 		"internal/state/migrate/copy.go NewCopyingStore",                    // Close waits
-		"config/internal/jobs/temporary.go OpenTemporary",                   // selfPacking.Close waits
-		"config/run_listen.go mergeListeners",                               // mergedListener.Close waits
+		"internal/server/process/running/temporary.go openTemporary",        // selfPacking.Close waits
+		"internal/server/process/config/listen.go mergeListeners",           // mergedListener.Close waits
+		"internal/testkit/configtest/open.go Serve",                         // its cleanup waits
 		"cmd/zeoraid/internal/daemon/exports.go withdrawLocked",             // closeExports waits
 		"admin/growth_log.go Sync",                                          // it ends when the disk answers
 		"cmd/zeoraid/internal/staging/space.go copy",                        // waits itself
@@ -178,7 +179,7 @@ func starters() []string {
 		"internal/disk/diskguard/diskguard.go Try",                          // Guard.Wait waits
 		"internal/base/logwriter/logwriter.go Write",                        // waits itself, unless the log hangs
 		"internal/multidb/siblings/watch.go Watch",                          // watcher.Close waits
-		"config/internal/jobs/state_dir.go WatchStateDir",                   // stateDirWatch.Close waits
+		"internal/server/process/running/state_dir_watch.go watchStateDir",  // stateDirWatch.Close waits
 		"internal/inspect/usage/scan.go Scan",                               // waits itself
 		"internal/mirror/verify/accept_blob.go acceptInArchives",            // waits itself
 		"internal/mirror/verify/archive.go listArchives",                    // waits itself

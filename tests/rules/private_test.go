@@ -12,30 +12,10 @@ import (
 func privateMethods() map[string]string {
 	return map[string]string{
 		// Variants of released functions, which have no parameter for what the server passes.
-		"config.Open":            "the choice of a restore",
 		"filestorage.OpenSource": "other copies, for the damaged blocks of a read-only file",
 		"raidstorage.Open":       "the choice of a restore, and the current temporary directories",
 		"zeoclient.Open":         "the role of the client",
 		"zeoserver.New":          "the current temporary directories",
-
-		// What the server and the commands need to know about a configuration.
-		"config.Add":             "the lines that zeoraid add inserts, which need the parser's positions",
-		"config.CheckAddresses":  "whether the server could listen, without listening",
-		"config.CheckText":       "checks an edit before it is saved",
-		"config.CheckStateOwner": "whether a state directory belongs to another server",
-		"config.DescribeFiles":   "the certificates and programs in use, for the continuous checks",
-		"config.HasRenamed":      "whether a stored decision names a mirror by its former name",
-		"config.Identity":        "what identifies the server to a command",
-		"config.LoadIdentity":    "the same, from a file that may have faults",
-		"config.LoadZEO":         "how a command reaches the ZEO server of such a file",
-		"config.Migrating":       "the mirrors, for package migrate",
-		"config.Storages":        "the open storages, while mirrors are reopened",
-
-		// Temporary files avoid the disks of backends that are out of service.
-		"config.LockTempDirs":    "protects those of a host from other servers",
-		"config.OutOfService":    "the backends that the leader reports to standbys",
-		"config.StandbyTempDirs": "the directories of a standby",
-		"config.TempDirs":        "those of a leader or a standalone server",
 
 		// A server refuses commits if its backup shows that it is outdated.
 		"archive.Judge": "passes the verdicts of an archiver to the server",
@@ -54,22 +34,12 @@ func privateMethods() map[string]string {
 		// Package backup refuses a mirror that has lost its database.
 		"archive.CheckEmpty": "whether the archive of an empty mirror holds one",
 
-		// Mirrors that are closed while the server runs.
-		"admin.SetClosed": "a mirror is closed for a restore",
-		"admin.SetOpen":   "it is open again",
-
 		// A reload adds or removes databases.
-		"admin.Remove":       "a mirror is removed",
-		"admin.SetStateDirs": "the growth of the current mirrors is recorded",
-		"config.Export":      "a host exports the backends of added mirrors",
-		"config.Forget":      "closed mirrors leave the open ones",
-		"config.Join":        "added mirrors join them",
-		"config.OpenApart":   "added mirrors open while the others are served",
-		"zeoserver.Add":      "one more storage is served",
-		"zeoserver.Remove":   "a suspended storage becomes unknown",
+		"zeoserver.Add":    "one more storage is served",
+		"zeoserver.Remove": "a suspended storage becomes unknown",
 
-		// Access to the server of zeoraid. A custom server chooses its own listeners.
-		"admin.RequireOperator": "the admin port admits no user whom the ZEO addresses keep out",
+		// The server process changes its admin API while that is served.
+		"admin.Control": "the operations of package adminctl",
 
 		// What a host needs while it does not lead.
 		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",

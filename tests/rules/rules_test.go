@@ -25,8 +25,12 @@ func mayImport(from, to string) bool {
 		return false
 	case in(to, "internal/testkit", "tests", "filestorage/internal/logtest"): // not for the product
 		return in(from, "internal/testkit", "tests", "filestorage/internal/logtest")
-	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
+	case in(from, "config", "admin", "cmd", "examples", "internal/server", "internal/setup/archiveurl"): // these compose the other packages
 		return true
+	case from == "internal/testkit/configtest": // it opens and serves configurations
+		return true
+	case in(to, "internal/server"): // the library does not link the server
+		return false
 	case from == "backup", from == "internal/mirror/backups": // they connect archivers to a mirror
 		return to == "" || to == "storage" || to == "archive" || in(to, "internal/base", "internal/disk", "internal/mirror", "internal/text")
 	case from == "storage": // every backend links the contract

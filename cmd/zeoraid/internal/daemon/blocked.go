@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
 const startTogether = "All storages start together; "
@@ -24,12 +25,12 @@ type blockedError struct {
 	lines []string
 }
 
-func (e *blockedError) Error() string   { return opening.OneLine(e.lines) }
+func (e *blockedError) Error() string   { return running.OneLine(e.lines) }
 func (e *blockedError) Lines() []string { return slices.Clone(e.lines) }
 func (e *blockedError) Unwrap() error   { return e.cause }
 
 func failedStorages(err error) (names []string) {
-	for _, failure := range opening.Failures(err) {
+	for _, failure := range running.Failures(err) {
 		names = append(names, failure.Name)
 	}
 	return names
@@ -42,7 +43,7 @@ func explainBlockage(env startEnv, err error) error {
 	if advice == "" || len(env.served) > 0 || slices.ContainsFunc(b.Storages, env.decisionNeeds) {
 		return err
 	}
-	lines := opening.Lines(err)
+	lines := running.ErrorLines(err)
 	if wantsForce := env.cfg.Trusts() || env.forcedTakeover; b.Separate && !wantsForce {
 		lines = withoutForce(err)
 	}
@@ -51,8 +52,8 @@ func explainBlockage(env startEnv, err error) error {
 	for env.cfg.Cluster == nil && at < len(lines) && strings.HasPrefix(lines[at], " ") { // the backends
 		at++
 	}
-	mayNeedRestore := func(f *opening.StorageError) bool { return restorableRefusal(f) != nil || lossyAdvice(f) != "" }
-	if env.cfg.Cluster != nil && slices.ContainsFunc(opening.Failures(err), mayNeedRestore) { // otherwise offerBackups adds it
+	mayNeedRestore := func(f *running.StorageError) bool { return restorableRefusal(f) != nil || lossyAdvice(f) != "" }
+	if env.cfg.Cluster != nil && slices.ContainsFunc(running.Failures(err), mayNeedRestore) { // otherwise offerBackups adds it
 		lines = slices.Insert(lines, at, recoveryHint(env))
 	}
 	return &blockedError{err, slices.Insert(lines, at, startTogether+advice)}
@@ -66,7 +67,7 @@ func explainBarrier(env startEnv, err error) error {
 	}
 	b := env.cfg.SiteMap().Blockage(append(failedStorages(err), unfinished.Mirrors...))
 	if advice := b.Advice(env.cfg.Cluster != nil); advice != "" && b.Separate {
-		return &blockedError{err, append(strings.Split(strings.Join(opening.Lines(err), "\n"), "\n"), startTogether+advice)}
+		return &blockedError{err, append(strings.Split(strings.Join(running.ErrorLines(err), "\n"), "\n"), startTogether+advice)}
 	}
 	return err
 }
@@ -83,8 +84,8 @@ func (env startEnv) decisionNeeds(name string) bool {
 // withoutForce returns the lines of the failures in err, without their offers to give up data. The preview of
 // a restore takes their place, because it first shows what each choice would lose.
 func withoutForce(err error) (all []string) {
-	for _, failure := range opening.Failures(err) {
-		text := strings.Join(opening.Lines(failure), "\n")
+	for _, failure := range running.Failures(err) {
+		text := strings.Join(running.ErrorLines(failure), "\n")
 		if offer := lossyAdvice(failure); offer != "" {
 			text = strings.Replace(text, offer, "", 1)
 		}

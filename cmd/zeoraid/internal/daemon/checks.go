@@ -18,12 +18,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -166,7 +165,7 @@ func (s *standalone) describeStandalone(v *readiness.Server) {
 		}
 	}
 	slices.Sort(v.StateFiles)
-	opening.Private[*config.Opened]().DescribeFiles(s.current.Load(), v)
+	s.current.Load().DescribeFiles(v)
 	v.Sockets = socketPaths(s.Started)
 }
 
@@ -204,7 +203,7 @@ func (h *host) runHostChecks(ctx context.Context) {
 			v.Shared = cfg.Shared()
 		}
 		v.Places = dataPlaces(exported.served) // no reload changes how a host opens its backends
-		opening.Private[*config.Opened]().DescribeFiles(h.cfg.Load(), v)
+		h.cfg.Load().DescribeFiles(v)
 		v.Election = readiness.Election(h.Started.Cluster.Name, h.Started.Cluster.Etcd.URLs)
 		if h.turns.term.Load() == nil { // the leader's mirrors check its own backends
 			v.BackendFaults = exported.faults(ctx)

@@ -8,9 +8,6 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/monitor"
 )
@@ -39,12 +36,12 @@ func (s *standalone) markClosed(ctx context.Context, name string) error {
 		return nil
 	}
 	why := func() string { return s.whyClosed(name) }
-	return s.ignoreTimeout(lateOperations, opening.Private[*admin.Server]().SetClosed(ctx, s.api, name, why))
+	return s.ignoreTimeout(lateOperations, controlOf(s.api).SetClosed(ctx, name, why))
 }
 
 func (s *standalone) markOpen(name string) {
 	if s.api != nil {
-		opening.Private[*admin.Server]().SetOpen(s.api, name, s.opened.Mirrors[name], s.opened.Monitors[name], s.opened.Schedulers[name])
+		controlOf(s.api).SetOpen(name, s.opened.Mirrors[name], s.opened.Monitors[name], s.opened.Schedulers[name])
 	}
 	s.closures.set(name, closure{})
 }
@@ -67,7 +64,7 @@ func (s *standalone) reportClosure(ctx context.Context, name string) {
 		state := monitor.HostState{Program: mirrorNamed(s.current.Load(), name).OnEvent, Condition: raidstorage.Failed.String()}
 		if s.closures.of(name).failure != "" {
 			state.Failure = s.whyClosed(name)
-		} else if m, ok := opening.Private[*config.Opened]().Storages(s.opened)[name].(*raidstorage.Mirror); ok {
+		} else if m, ok := s.opened.CurrentStorages()[name].(*raidstorage.Mirror); ok {
 			state.Condition = outlineOf(m).Condition.String()
 		}
 		return state

@@ -18,9 +18,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
@@ -28,6 +26,8 @@ import (
 	diskturns "github.com/zeoraid/raidstorage/internal/disk/turns"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
@@ -132,7 +132,7 @@ func Run(ctx context.Context, opts Options) error {
 	d.disks = openargs.Of(ctx).Disks
 	defer d.removePID()
 	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
-		lines := opening.Lines(err)
+		lines := running.ErrorLines(err)
 		logger.Error("server failed", "err", lines[0])
 		for _, line := range lines[1:] {
 			logger.Error(strings.TrimSpace(line))
@@ -159,7 +159,7 @@ func (d *daemon) run(parent context.Context) (result error) {
 		err := serve(ctx)
 		stop(nil)
 		switch cause := context.Cause(ctx); {
-		case errtype.Is[*opening.LossError](cause):
+		case errtype.Is[*cluster.LossError](cause):
 			return cause
 		case !reopens(ctx) || parent.Err() != nil:
 			return err
@@ -186,10 +186,10 @@ func (d *daemon) run(parent context.Context) (result error) {
 
 // openLog opens the configured log. A server with a mirror falls back to standard error, because
 // the log file may be on the disk of a backend that the mirror can start without.
-func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *config.LogOutput, error) {
+func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *running.LogOutput, error) {
 	log := o.Started.Log // a copy, because a reload compares the section
 	log.FileProcess = files
-	logger, output, err := log.Logger(o.Stdout, o.Stderr)
+	logger, output, err := running.OpenLog(log, o.Stdout, o.Stderr)
 	mirrored := slices.ContainsFunc(o.Started.Storages, func(s config.Storage) bool {
 		_, ok := s.Kind.(*config.Mirror)
 		return ok
@@ -198,7 +198,7 @@ func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *config.LogOutp
 		return logger, output, err
 	}
 	o.printError(err.Error() + "; logging to standard error until the next start")
-	return config.Log{Level: o.Started.Log.Level}.Logger(o.Stdout, o.Stderr)
+	return running.OpenLog(config.Log{Level: o.Started.Log.Level}, o.Stdout, o.Stderr)
 }
 
 // printError reports a problem of the log itself.

@@ -9,12 +9,12 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -85,17 +85,17 @@ func (s *standalone) addDatabases(ctx context.Context, file *config.Config, name
 
 // notJoined is [notAdded] for mirrors that have opened. If a served storage is the cause, their sections are correct.
 func notJoined(err error, added []string) error {
-	if cause, ok := errors.AsType[*opening.StorageError](err); ok && !slices.Contains(added, cause.Name) {
+	if cause, ok := errors.AsType[*running.StorageError](err); ok && !slices.Contains(added, cause.Name) {
 		return refuseReload("no database was added: %v; repeat the reload when that storage accepts commits again", err)
 	}
 	return notAdded(err)
 }
 
 // openAdded opens the mirrors of file that are not served, with the checks of a start.
-func (s *standalone) openAdded(ctx context.Context, file *config.Config) (*config.Opened, error) {
+func (s *standalone) openAdded(ctx context.Context, file *config.Config) (*running.Opened, error) {
 	defer progress.Start(ctx, "opening the added databases").End()
-	site := s.standaloneSite(ctx, file, false, func(ctx context.Context, env startEnv) (*config.Opened, error) {
-		return opening.Private[*config.Opened]().OpenApart(ctx, s.opened, env.cfg, nil, s.logger, env.start())
+	site := s.standaloneSite(ctx, file, false, func(ctx context.Context, env startEnv) (*running.Opened, error) {
+		return s.opened.OpenApart(ctx, env.cfg, nil, s.logger, env.start())
 	})
 	site.env.served = mirrorNames(s.current.Load())
 	if err := site.Open(ctx, nil); err != nil {
@@ -109,13 +109,13 @@ func (s *standalone) openAdded(ctx context.Context, file *config.Config) (*confi
 }
 
 // serveAdded runs in the serve loop. After an error, the caller must remove the named mirrors.
-func (s *standalone) serveAdded(ctx context.Context, apart *config.Opened, file *config.Config, names []string) error {
-	if err := opening.Private[*config.Opened]().Join(ctx, s.opened, apart, file, s.logger); err != nil {
+func (s *standalone) serveAdded(ctx context.Context, apart *running.Opened, file *config.Config, names []string) error {
+	if err := s.opened.Join(ctx, apart, file, s.logger); err != nil {
 		return err
 	}
 	for _, name := range names {
 		if err := opening.Private[*zeoserver.Server]().Add(s.server, name, s.opened.Storages[name]); err != nil {
-			return &opening.StorageError{Name: name, Err: err}
+			return &running.StorageError{Name: name, Err: err}
 		}
 	}
 	s.useDatabases(ctx, file)
@@ -135,12 +135,12 @@ func (s *standalone) removeDatabases(ctx context.Context, file *config.Config, n
 	defer cancel()
 	for _, name := range names {
 		opening.Private[*zeoserver.Server]().Remove(s.server, name)
-		s.warnIfUnclean(s.ignoreTimeout(lateOperations, opening.Private[*admin.Server]().Remove(grace, s.api, name)))
+		s.warnIfUnclean(s.ignoreTimeout(lateOperations, controlOf(s.api).Remove(grace, name)))
 	}
 	remaining := s.opened.Mirrors[mirrorNames(file)[0]]
 	siblings.Of(remaining).RecordReferences(context.WithoutCancel(ctx))
 	s.closeMirrors(names)
-	opening.Private[*config.Opened]().Forget(s.opened, file, names)
+	s.opened.Forget(file, names)
 	s.useDatabases(ctx, file)
 }
 
@@ -149,7 +149,7 @@ func (s *standalone) useDatabases(ctx context.Context, file *config.Config) {
 	s.current.Store(file)
 	s.noteMirrors(ctx)
 	s.closureReports.set(ctx, mirrorNames(file))
-	opening.Private[*admin.Server]().SetStateDirs(s.api, stateDirs(file))
+	controlOf(s.api).SetStateDirs(stateDirs(file))
 	cmdline.SetSeveral(s.logger, len(file.Storages) > 1)
 	s.logger.Info("serving other databases", "storages", s.storageNames())
 }

@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -140,7 +141,7 @@ func (h *host) probeDisks(ctx context.Context) {
 	var probed *config.Config
 	poll(ctx, diskProbeInterval, func() {
 		if served := h.exported().served; served != probed {
-			probe, probed = h.cfg.Load().DiskProbe(), served
+			probe, probed = running.DiskProbe(h.cfg.Load()), served
 		}
 		fault, err := "", probe()
 		if err != nil {
@@ -166,7 +167,7 @@ func (h *host) currentFault() string {
 // watchHosts runs on the leader until ctx is done. It starts the resync of a host's backends as soon
 // as the host returns or its fault is gone, and warns about hosts with a fault, failed checks, or other
 // backups, pack schedules or sites.
-func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
+func (h *host) watchHosts(ctx context.Context, opened *running.Opened) {
 	var before map[string]cluster.Host
 	linked, checks := time.Now(), newCheckWarnings(opened)
 	poll(ctx, hostPollInterval, func() {

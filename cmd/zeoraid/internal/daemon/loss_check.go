@@ -14,8 +14,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -40,7 +40,7 @@ func (d *daemon) prepareStart(ctx context.Context, env startEnv) error {
 	return restoreMissing(ctx, all)
 }
 
-// checkLoss returns an [*opening.LossError] if the start must be refused. It closes the inventories.
+// checkLoss returns a [*cluster.LossError] if the start must be refused. It closes the inventories.
 func (d *daemon) checkLoss(ctx context.Context, env startEnv, all []*inventory) error {
 	defer closeInventories(all)
 	c := &lossCheck{startEnv: env, all: all, unqualified: d.UnqualifiedForce}
@@ -65,7 +65,7 @@ func (d *daemon) checkLoss(ctx context.Context, env startEnv, all []*inventory) 
 	for _, inv := range all {
 		if inv.choosesLog() {
 			if err := c.checkMirror(ctx, inv); err != nil {
-				return &opening.StorageError{Name: inv.name, Err: err}
+				return &running.StorageError{Name: inv.name, Err: err}
 			}
 		}
 	}

@@ -12,10 +12,11 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,7 +24,7 @@ import (
 const copyHint = "A copy of a server must not have its <backup> section"
 
 func refuse(reason string, hints ...string) error {
-	return &opening.LossError{Reason: "the start is refused: " + reason, Hints: hints}
+	return &cluster.LossError{Reason: "the start is refused: " + reason, Hints: hints}
 }
 
 // forcibleError is a refusal of the loss check, one of whose hints offers to give up commits.
@@ -91,7 +92,7 @@ func restorableRefusal(err error) *raidstorage.StartError {
 // and the mirror does not know that an archive may have more.
 func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) error {
 	refusals := make(map[string]*raidstorage.StartError)
-	for _, failure := range opening.Failures(err) {
+	for _, failure := range running.Failures(err) {
 		if refusal := restorableRefusal(failure); refusal != nil {
 			refusals[failure.Name] = refusal
 		}

@@ -13,11 +13,11 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -104,30 +104,32 @@ func (s *standalone) close() error {
 	return err
 }
 
-func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
+func (d *daemon) openStandalone(ctx context.Context) (*running.Opened, error) {
 	cfg, latest := d.Started, d.decisions.latest.Load()
 	if d.decisions.dir == "" {
-		return cfg.Open(ctx, d.logger)
+		return running.Open(ctx, cfg, d.logger)
 	}
 	if latest.Active() { // after a reopening, systemd's watchdog is armed already
 		defer background.Go(ctx, func(ctx context.Context) { d.systemd.feedWatchdog(ctx, func() {}) })()
 	}
-	open := func(ctx context.Context, env startEnv) (*config.Opened, error) {
-		return opening.Private[*config.Opened]().Open(ctx, env.cfg, d.logger, env.start())
+	open := func(ctx context.Context, env startEnv) (*running.Opened, error) {
+		return running.OpenWithStart(ctx, env.cfg, d.logger, env.start())
 	}
 	return d.standaloneSite(ctx, cfg, cfg.Trusts() || latest.Active(), open).start(ctx, "", latest)
 }
 
 // standaloneSite returns a site that opens its mirrors with open. An ordinary start need not read their records.
 func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRecords bool,
-	open func(context.Context, startEnv) (*config.Opened, error)) *site {
+	open func(context.Context, startEnv) (*running.Opened, error)) *site {
 	s := &site{daemon: d, Barriers: d.decisions.dir, release: func(context.Context, string, string) error { return nil }}
 	s.env = startEnv{
 		cfg: cfg,
 		record: func(mirror string) (*raidstorage.Membership, error) {
 			return storedRecord(ctx, cfg, mirror, readRecords), nil
 		},
-		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
+		backends: func(mirror string) ([]storage.Backend, error) {
+			return running.Backends(cfg, mirror, nil, nil, d.logger)
+		},
 	}
 	s.reserve = func(ctx context.Context, mirror string, floor storage.TID) error {
 		store, err := raidstorage.OpenFileRegister(stateDirs(cfg)[mirror])
@@ -136,7 +138,7 @@ func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRec
 		}
 		return errors.Join(skipTIDs(ctx, store, floor), store.Close())
 	}
-	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
+	s.open = func(ctx context.Context, env startEnv) (*running.Opened, error) {
 		if err := d.prepareStart(ctx, env); err != nil {
 			return nil, explainBlockage(env, err)
 		}
@@ -150,7 +152,7 @@ func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRec
 // storedRecord returns the membership record of a standalone mirror, or nil if it has none. Without read, an
 // existing record is returned empty. One that cannot be read is left for the mirror to report.
 func storedRecord(ctx context.Context, cfg *config.Config, mirror string, read bool) *raidstorage.Membership {
-	if !slices.ContainsFunc(cfg.Alone(), func(v config.Storage) bool { return v.Name == mirror }) {
+	if !slices.ContainsFunc(running.Alone(cfg), func(v config.Storage) bool { return v.Name == mirror }) {
 		return nil
 	}
 	var record raidstorage.Membership
@@ -168,7 +170,7 @@ func storedRecord(ctx context.Context, cfg *config.Config, mirror string, read b
 // such as a site's old server, often has a backend's file open too. Opening the mirror first would
 // degrade that backend while it is still being written, only to exit afterwards.
 func (d *daemon) checkAddressesFree(ctx context.Context) error {
-	return opening.Private[*config.Opened]().CheckAddresses(ctx, d.Started.Server)
+	return config.CheckAddresses(ctx, d.Started.Server)
 }
 
 // standaloneAdmin creates the admin API and its listener. Both are nil if the API is disabled.

@@ -14,9 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // UserError reports that the server cannot run as the user that <runner> names.

@@ -4,7 +4,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // Owner returns the user and group for the new files of a server: those of its state directory, or, before the

@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 )
 
 // serviceConfigDir holds the configuration of the Debian package's service.
@@ -141,7 +141,7 @@ func BecomeServer(cfg *config.Config, dirs []string) error {
 	return a.dropPrivileges()
 }
 
-// awayDuringRestore is like [config.Mirror.Away], but also works while the server runs. If no backend has its
+// awayDuringRestore is like [running.AwayFiles], but also works while the server runs. If no backend has its
 // file, the directories are new, unless /etc/fstab lists a disk for them that is not mounted.
 func awayDuringRestore(m *config.Mirror) (paths []string) {
 	var empty []*config.FileStorage

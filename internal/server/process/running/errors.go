@@ -1,4 +1,4 @@
-package opening
+package running
 
 import (
 	"errors"
@@ -22,7 +22,7 @@ func (e *FailedError) Error() string { return OneLine(e.Lines()) }
 // Lines returns the lines of each error.
 func (e *FailedError) Lines() (lines []string) {
 	for _, s := range e.Storages {
-		lines = append(lines, Lines(s)...)
+		lines = append(lines, ErrorLines(s)...)
 	}
 	return lines
 }
@@ -45,8 +45,8 @@ func Failures(err error) []*StorageError {
 	return nil
 }
 
-// Lines formats an error as one or more lines. The reasons why a mirror refuses to start are too long for one line.
-func Lines(err error) []string {
+// ErrorLines formats an error as one or more lines. The reasons why a mirror refuses to start are too long for one line.
+func ErrorLines(err error) []string {
 	refused, ok := errors.AsType[interface {
 		error
 		Lines() []string
@@ -61,7 +61,7 @@ func Lines(err error) []string {
 	return append(lines[:last], strings.Split(lines[last]+after, "\n")...)
 }
 
-// OneLine joins the result of [Lines].
+// OneLine joins the result of [ErrorLines].
 func OneLine(lines []string) string {
 	trimmed := make([]string, len(lines))
 	for i, line := range lines {
@@ -69,15 +69,3 @@ func OneLine(lines []string) string {
 	}
 	return strings.Join(trimmed, "; ")
 }
-
-// LossError reports a start that was refused because it would give up more data than the operator has
-// accepted. It ends a request for a forced takeover, which must not take effect later.
-type LossError struct {
-	Reason string
-	Hints  []string // advice for the operator, one line each
-}
-
-func (e *LossError) Error() string { return strings.Join(e.Lines(), "; ") }
-
-// Lines returns the reason and the hints.
-func (e *LossError) Lines() []string { return append([]string{e.Reason}, e.Hints...) }

@@ -1,4 +1,4 @@
-package config
+package running
 
 // A standalone start, a takeover, a reload and the end of a restore all open their storages with openStorages.
 
@@ -14,6 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -38,17 +40,17 @@ func (o *Opened) publish() {
 func (o *Opened) current() *published { return cmp.Or(o.published.Load(), &published{}) }
 
 // openAll opens all storages of c in a new Opened, and returns it. On error, none is left open.
-func (o *Opened) openAll(ctx context.Context, c *Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
-	if err := c.checkSites(); err != nil {
+func (o *Opened) openAll(ctx context.Context, c *config.Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
+	if err := c.CheckSites(); err != nil {
 		return nil, err
 	}
 	for _, v := range c.Storages {
 		if o.spools[v.Name] != nil {
-			return nil, &opening.StorageError{Name: v.Name, Err: &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}}
+			return nil, &StorageError{Name: v.Name, Err: &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}}
 		}
 		o.spools[v.Name] = new(spool)
 	}
-	o.siblings = c.newSiblings(logger)
+	o.siblings = newSiblings(c, logger)
 	err := o.openStorages(ctx, c, c.Storages, logger, start)
 	if err == nil {
 		o.trackPoints(ctx, c.Storages)
@@ -62,9 +64,11 @@ func (o *Opened) openAll(ctx context.Context, c *Config, logger *slog.Logger, st
 }
 
 // openStorages opens some storages of c. It does so concurrently, because after the loss of a machine each mirror
-// waits for its backend there. It returns an [*opening.FailedError] with the error of each storage that has
+// waits for its backend there. It returns a [*FailedError] with the error of each storage that has
 // one. The caller must then close the others.
-func (o *Opened) openStorages(ctx context.Context, c *Config, some []Storage, logger *slog.Logger, start opening.Start) error {
+func (o *Opened) openStorages(
+	ctx context.Context, c *config.Config, some []config.Storage, logger *slog.Logger, start opening.Start,
+) error {
 	attempts := make([]struct {
 		open    openFunc
 		storage storage.Storage
@@ -73,7 +77,7 @@ func (o *Opened) openStorages(ctx context.Context, c *Config, some []Storage, lo
 	for i, v := range some { // a fault of the configuration opens nothing
 		open, err := o.opener(c, v, logger.With("storage", v.Name), start)
 		if err != nil {
-			return &opening.FailedError{Storages: []*opening.StorageError{{Name: v.Name, Err: err}}}
+			return &FailedError{Storages: []*StorageError{{Name: v.Name, Err: err}}}
 		}
 		attempts[i].open = open
 	}
@@ -84,11 +88,11 @@ func (o *Opened) openStorages(ctx context.Context, c *Config, some []Storage, lo
 		group.Go(func() { a.storage, a.err = a.open(ctx) })
 	}
 	group.Wait()
-	var failed []*opening.StorageError
+	var failed []*StorageError
 	for i, a := range attempts {
 		name := some[i].Name
 		if a.err != nil {
-			failed = append(failed, &opening.StorageError{Name: name, Err: a.err})
+			failed = append(failed, &StorageError{Name: name, Err: a.err})
 			continue
 		}
 		o.Storages[name], o.storages = a.storage, append(o.storages, resource{a.storage, name})
@@ -97,41 +101,43 @@ func (o *Opened) openStorages(ctx context.Context, c *Config, some []Storage, lo
 		}
 	}
 	if failed != nil {
-		return &opening.FailedError{Storages: failed}
+		return &FailedError{Storages: failed}
 	}
 	return nil
 }
 
 // opener returns a function that opens a served storage. Such functions may run concurrently.
-func (o *Opened) opener(c *Config, v Storage, logger *slog.Logger, start opening.Start) (open openFunc, err error) {
+func (o *Opened) opener(c *config.Config, v config.Storage, logger *slog.Logger, start opening.Start) (open openFunc, err error) {
 	o.spools[v.Name].configure(c, v.Name)
-	if _, isMirror := v.Kind.(*Mirror); !isMirror && o.term != nil {
+	if _, isMirror := v.Kind.(*config.Mirror); !isMirror && o.term != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}
 	}
 	switch k := v.Kind.(type) {
-	case *ZEOClient:
-		return func(ctx context.Context) (storage.Storage, error) { return k.openWaiting(ctx, logger) }, nil
-	case *Mirror:
+	case *config.ZEOClient:
+		return func(ctx context.Context) (storage.Storage, error) { return openWaiting(ctx, k, logger) }, nil
+	case *config.Mirror:
 		open, err = o.mirrorOpener(c, v, k, logger, start)
 	default:
 		open, err = opener(v, nil, logger, tempDirs(v))
 	}
-	if err != nil || o.term != nil { // a host owns its files for longer than a term; see Config.Lend
+	if err != nil || o.term != nil { // a host owns its files for longer than a term; see Export
 		return open, err
 	}
 	return o.owningFiles(open, v, logger), nil
 }
 
-func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logger, start opening.Start) (openFunc, error) {
+func (o *Opened) mirrorOpener(
+	c *config.Config, v config.Storage, k *config.Mirror, logger *slog.Logger, start opening.Start,
+) (openFunc, error) {
 	backupSet, err := o.prepareBackups(v.Name, k, logger)
 	if err != nil {
 		return nil, err
 	}
 	var cfg raidstorage.Config
 	if o.term != nil {
-		cfg, err = c.termConfig(o, k, v.Name, o.term, logger)
+		cfg, err = termConfig(c, o, k, v.Name, o.term, logger)
 	} else {
-		cfg, err = k.config(v.Name, logger)
+		cfg, err = MirrorConfig(k, v.Name, logger)
 	}
 	if err != nil {
 		return nil, err
@@ -139,17 +145,17 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 	backupSet.Attach(&cfg)
 	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
 	if o.term == nil {
-		return k.standaloneOpener(v.Name, cfg, start), nil
+		return standaloneOpener(k, v.Name, cfg, start), nil
 	}
-	here := k.migratingOn(c.Cluster.Self, v.Name)
+	here := config.MigratingOn(k, c.Cluster.Self, v.Name)
 	if store, ok := cfg.Membership.(migrate.TermStore); ok && len(here.Files) > 0 {
 		copying := migrate.NewCopyingStore(store, here, logger)
 		cfg.Membership, o.stores = copying, append(o.stores, resource{copying, v.Name})
 	}
 	return func(ctx context.Context) (storage.Storage, error) {
-		bounded, cancel := context.WithTimeout(ctx, defaultCallTimeout)
+		bounded, cancel := context.WithTimeout(ctx, config.DefaultCallTimeout)
 		defer cancel()
-		if err := here.InheritInTerm(bounded, o.term, c.storageNames(), logger); err != nil {
+		if err := here.InheritInTerm(bounded, o.term, c.StorageNames(), logger); err != nil {
 			return nil, err
 		}
 		return startMirror(ctx, cfg, start)
@@ -158,7 +164,7 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 
 // owningFiles wraps open with the care that a standalone server takes of the files of v: it locks the temp-dir,
 // removes leftovers, and rescues a deleted data file.
-func (o *Opened) owningFiles(open openFunc, v Storage, logger *slog.Logger) openFunc {
+func (o *Opened) owningFiles(open openFunc, v config.Storage, logger *slog.Logger) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
 		left := findLeftovers(v, tempDirs(v))
 		file := o.rescues.NewFile()
@@ -171,7 +177,7 @@ func (o *Opened) owningFiles(open openFunc, v Storage, logger *slog.Logger) open
 		o.locks, o.files = append(o.locks, resource{left, v.Name}), append(o.files, file)
 		o.openMu.Unlock()
 		left.remove(logger)
-		if f, ok := v.Kind.(*FileStorage); ok {
+		if f, ok := v.Kind.(*config.FileStorage); ok {
 			if blobs, err := storage.Can[storage.BlobsBeside](s); err == nil && blobs.BlobPlace().Missed {
 				logger.Warn("blob directory was missing or empty; initialized a new one", "path", f.BlobDir,
 					"hint", "if this database has blobs, stop the server immediately and mount the disk that holds them")
@@ -183,18 +189,32 @@ func (o *Opened) owningFiles(open openFunc, v Storage, logger *slog.Logger) open
 
 // startAllJobs starts the jobs of the mirrors that have just been opened. No archive changes until all of them
 // have started, so an interrupted restore finds the same point again.
-func (o *Opened) startAllJobs(c *Config, opened []Storage, logger *slog.Logger) error {
+func (o *Opened) startAllJobs(c *config.Config, opened []config.Storage, logger *slog.Logger) error {
 	var host string
 	if o.term != nil {
 		host = c.Cluster.Self
 	} else {
-		c.noteServerDir(logger)
+		c.NoteServerDir(logger)
 	}
-	for name, k := range mirrors(opened) {
+	for name, k := range config.Mirrors(opened) {
 		if err := o.startJobs(name, k, host, logger); err != nil {
 			return err
 		}
 	}
 	o.publish()
 	return nil
+}
+
+// CurrentStorages returns o.Storages, and may be called while mirrors are reopened.
+func (o *Opened) CurrentStorages() map[string]storage.Storage { return o.current().storages }
+
+func startMirror(ctx context.Context, cfg raidstorage.Config, start opening.Start) (*raidstorage.Mirror, error) {
+	m, err := opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)
+	if err != nil {
+		return nil, err
+	}
+	if err := siblings.AddRestored(ctx, cfg.Name, m, start.Origins[cfg.Name].Siblings); err != nil {
+		return nil, errors.Join(err, m.Close())
+	}
+	return m, nil
 }

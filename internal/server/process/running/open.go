@@ -1,15 +1,13 @@
-package config
+package running
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"os"
-	"os/user"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,10 +16,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
@@ -33,6 +31,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -40,7 +39,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// Opened holds the storages opened by [Config.Open] or [Config.OpenTerm].
+// Opened holds the storages opened by [Open] or [OpenTerm].
 type Opened struct {
 	// Storages holds the storages to serve, including mirrors, by name.
 	Storages map[string]storage.Storage
@@ -48,10 +47,8 @@ type Opened struct {
 	Mirrors map[string]*raidstorage.Mirror
 	// Monitors holds the monitor of each mirror, by name.
 	Monitors map[string]*monitor.Monitor
-	// Schedulers holds the [PackScheduler] of each mirror, for admin.Config.Schedulers.
+	// Schedulers holds the pack scheduler of each mirror, for admin.Config.Schedulers.
 	Schedulers map[string]*autopack.Scheduler
-
-	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 
 	openMu  sync.Mutex     // guards files and locks while storages open
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
@@ -87,22 +84,23 @@ func newOpened(term Term, exporters map[string]*remote.Exporter) *Opened {
 // Open opens all storages concurrently. On error, none is left open. ctx limits only the opening. logger receives state
 // changes and may be nil.
 //
-// Open returns the errors of the storages, or a [*storage.InvalidError] for a Config that [Load] would
-// not produce or that has a [Cluster].
-func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error) {
-	return c.open(ctx, logger, opening.Start{})
+// Open returns the errors of the storages, or a [*storage.InvalidError] for a Config that [config.Load] would
+// not produce or that has a [config.Cluster].
+func Open(ctx context.Context, c *config.Config, logger *slog.Logger) (*Opened, error) {
+	return OpenWithStart(ctx, c, logger, opening.Start{})
 }
 
-func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.Start) (*Opened, error) {
+// OpenWithStart is [Open] with the arguments of a restore.
+func OpenWithStart(ctx context.Context, c *config.Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	if c.Cluster != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}
-	if err := c.checkBackupLinks(); err != nil {
+	if err := c.CheckBackupLinks(); err != nil {
 		return nil, err
 	}
-	for name, m := range mirrors(c.Storages) { // only one has the files of a host, and no other may open before it
-		if err := m.checkStandalone(); err != nil {
+	for name, m := range config.Mirrors(c.Storages) { // only one has the files of a host, and no other may open before it
+		if err := config.CheckStandalone(m); err != nil {
 			return nil, fmt.Errorf("storage %s: %w", name, err)
 		}
 	}
@@ -114,7 +112,7 @@ func (c *Config) open(ctx context.Context, logger *slog.Logger, start opening.St
 const measureAfterTakeover = 500 * time.Millisecond
 
 // startJobs starts the monitor, the backups and the pack scheduler of an open mirror.
-func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Logger) error {
+func (o *Opened) startJobs(name string, k *config.Mirror, host string, logger *slog.Logger) error {
 	mirror := o.Storages[name].(*raidstorage.Mirror)
 	var delay time.Duration
 	if o.term != nil {
@@ -131,14 +129,15 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	if err != nil {
 		return err
 	}
-	if n := countFull(k.Members); k.WriteQuorum == 1 && limits.DefaultWriteQuorum(n) > 1 && len(mirror.Status().Membership.InSync) >= n {
+	n := config.CountFull(k.Members)
+	if k.WriteQuorum == 1 && limits.DefaultWriteQuorum(n) > 1 && len(mirror.Status().Membership.InSync) >= n {
 		logger.Warn("write-quorum 1 is below the default, although all backends are in sync", "storage", name, "hint", limits.LowQuorumHint)
 	}
 	o.Mirrors[name], o.Monitors[name] = mirror, m
 	o.closers = append(o.closers, resource{m, name})
 	if o.term == nil { // a cluster's membership store is etcd
-		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name},
-			resource{k.migrating(name).StartCopier(mirror, logger.With("storage", name)), name})
+		o.closers = append(o.closers, resource{watchStateDir(mirror, k.StateDir, limits.DiskTimeout), name},
+			resource{config.Migrating(k, name).StartCopier(mirror, logger.With("storage", name)), name})
 	}
 	o.startBackups(name, host)
 	return o.startScheduler(name, k, logger)
@@ -173,57 +172,57 @@ func closeConcurrently(all []resource) []error {
 
 // opener returns a function that opens or reopens a storage. in is the mirror of which it is a
 // backend, or nil. temp lists directories for spooling blobs.
-func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(context.Context) (storage.Storage, error), error) {
+func opener(v config.Storage, in *config.Mirror, logger *slog.Logger, temp []string) (openFunc, error) {
 	switch k := v.Kind.(type) {
-	case *FileStorage:
+	case *config.FileStorage:
 		return func(ctx context.Context) (storage.Storage, error) {
 			if in != nil {
-				ctx = openargs.With(ctx, func(a *openargs.Args) { a.Spare = savedlog.Spare(absolute(in.StateDir), v.Name) })
+				ctx = openargs.With(ctx, func(a *openargs.Args) { a.Spare = savedlog.Spare(osfile.Absolute(in.StateDir), v.Name) })
 			}
-			s, err := k.open(ctx, logger)
+			s, err := openFile(ctx, k, logger)
 			if err == nil && in == nil && !k.ReadOnly {
 				skipPrefetchedOIDs(ctx, s)
 			}
 			return s, err
 		}, nil
-	case *MemStorage:
+	case *config.MemStorage:
 		base := memstorage.New(v.Name) // the data outlives each handle
 		return func(context.Context) (storage.Storage, error) { return base.Another(v.Name), nil }, nil
-	case *TemporaryStorage:
-		return func(context.Context) (storage.Storage, error) { return jobs.OpenTemporary(v.Name, logger), nil }, nil
-	case *ZEOClient:
+	case *config.TemporaryStorage:
+		return func(context.Context) (storage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
+	case *config.ZEOClient:
 		disks := new(tempdir.Disks)
 		return func(ctx context.Context) (storage.Storage, error) {
 			as := opening.Client{Python: opening.PreferPython3, Replica: v.Role == raidstorage.RoleAsync}
-			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger), as)
+			return openClient(ctx, k, clientOptions(in, firstResponsive(disks, temp), logger), as)
 		}, nil
-	case *Mirror:
-		cfg, err := k.config(v.Name, logger)
-		return k.standaloneOpener(v.Name, cfg, opening.Start{}), err
+	case *config.Mirror:
+		cfg, err := MirrorConfig(k, v.Name, logger)
+		return standaloneOpener(k, v.Name, cfg, opening.Start{}), err
 	}
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
 // standaloneOpener returns a function that opens the mirror with the membership record in its state directory.
-func (m *Mirror) standaloneOpener(name string, cfg raidstorage.Config, start opening.Start) openFunc {
+func standaloneOpener(m *config.Mirror, name string, cfg raidstorage.Config, start opening.Start) openFunc {
 	return func(ctx context.Context) (storage.Storage, error) {
-		if err := m.makeStateDir(); err != nil {
+		if err := makeStateDir(m); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)
 		}
-		if err := m.checkStandalone(); err != nil {
+		if err := config.CheckStandalone(m); err != nil {
 			return nil, err
 		}
-		if err := m.recordNewBlobDirs(ctx, cfg.Logger); err != nil {
-			return nil, m.explainCorruptRecord(err)
+		if err := recordNewBlobDirs(ctx, m, cfg.Logger); err != nil {
+			return nil, config.ExplainCorruptRecord(m, err)
 		}
-		first, err := m.migrating(name).InheritStandalone(ctx, cfg.Logger)
+		first, err := config.Migrating(m, name).InheritStandalone(ctx, cfg.Logger)
 		if err != nil {
-			return nil, m.explainCorruptRecord(err)
+			return nil, config.ExplainCorruptRecord(m, err)
 		}
-		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
-		opened, err := m.startStandalone(ctx, cfg, start, first.MirroredFile())
+		cfg.TempDir = firstResponsive(new(tempdir.Disks), ownTempDirs(m))
+		opened, err := startStandalone(ctx, m, cfg, start, first.MirroredFile())
 		if err != nil {
-			return nil, m.explainCorruptRecord(err) // avoid a typed nil
+			return nil, config.ExplainCorruptRecord(m, err) // avoid a typed nil
 		}
 		first.Finish(cfg.Logger)
 		return opened, nil
@@ -238,7 +237,7 @@ func skipPrefetchedOIDs(ctx context.Context, s storage.Storage) {
 	}
 }
 
-func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
+func openFile(ctx context.Context, f *config.FileStorage, logger *slog.Logger) (storage.Storage, error) {
 	if f.MakeDirs && !storage.MustExist(ctx) {
 		if err := makeDir(filepath.Dir(f.Path), 0o700); err != nil {
 			return nil, err
@@ -249,7 +248,7 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.St
 			}
 		}
 	}
-	if dir := filepath.Dir(f.Path); !mayExist(dir) { // filestorage would report a missing lock file instead
+	if dir := filepath.Dir(f.Path); !osfile.MayExist(dir) { // filestorage would report a missing lock file instead
 		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
 	s, err := filestorage.Backend("", f.Path, filestorage.Options{
@@ -259,33 +258,12 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.St
 		return nil, fmt.Errorf("%w; %s", err, describeLockHolder(f.Path))
 	}
 	if err != nil {
-		return nil, f.explainPermission(err)
+		return nil, config.ExplainPermission(f, err)
 	}
 	if !f.PackGC {
 		return noGCStorage{s.(*filestorage.Storage)}, nil
 	}
 	return s, nil
-}
-
-// explainPermission adds a remedy to a permission error. The usual cause is that root has created
-// the directory on a new disk, or has restored a backup.
-func (f *FileStorage) explainPermission(err error) error {
-	if !errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	owner := strconv.Itoa(os.Geteuid())
-	if u, err := user.LookupId(owner); err == nil {
-		owner = plaintext.Typed(u.Username) + ":"
-	}
-	dir := plaintext.Typed(filepath.Dir(f.Path))
-	if !mayExist(f.Path) { // an unmounted mount point must remain root's
-		return fmt.Errorf("%w; mount its disk. If the disk is new and already mounted, the directory must belong to the server's user; as root, run: chown %s %s", err, owner, dir)
-	}
-	files := plaintext.Typed(f.Path) + "*"
-	if f.BlobDir != "" {
-		files += " " + plaintext.Typed(f.BlobDir)
-	}
-	return fmt.Errorf("%w; the files must belong to the server's user; as root, run: chown %s %s; chown -R %[2]s %[4]s", err, owner, dir, files)
 }
 
 // describeLockHolder names the process that has locked the storage at path. Both ZODB and
@@ -357,25 +335,20 @@ func (k noGCStorage) FindKept(ctx context.Context, _ storage.TID, decide func(co
 	return nil, nil, decide(ctx)
 }
 
-// clientOptions returns the options for ZEO clients that are backends of m. Their call timeout is
-// at least as long as the mirror's timeouts; otherwise a client would fail a backend before the
-// configured time.
-func (m *Mirror) clientOptions(temp string, logger *slog.Logger) zeoclient.Options {
-	return zeoclient.Options{
-		TempDir: temp, Logger: logger,
-		CallTimeout: max(defaultCallTimeout, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read),
-	}
+// clientOptions returns the options for ZEO clients that are backends of m.
+func clientOptions(m *config.Mirror, temp string, logger *slog.Logger) zeoclient.Options {
+	return zeoclient.Options{TempDir: temp, Logger: logger, CallTimeout: config.CallTimeout(m)}
 }
 
-// open connects to the server. It adds the settings of the section to opts.
-func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options, as opening.Client) (storage.Storage, error) {
+// openClient connects to the server. It adds the settings of the section to opts.
+func openClient(ctx context.Context, z *config.ZEOClient, opts zeoclient.Options, as opening.Client) (storage.Storage, error) {
 	opts.Storage, opts.ReadOnly, opts.ReadOnlyFallback = z.Storage, z.ReadOnly, z.ReadOnlyFallback
 	opts.CacheBytes, opts.Label, opts.SharedBlobDir = z.CacheBytes, z.Label, z.SharedBlobDir
-	opts.Addresses = z.addresses()
+	opts.Addresses = config.ServerAddresses(z)
 	opts.NoPackGC = z.NoPackGC
 	if z.TLS != nil {
 		var err error
-		if opts.TLS, err = z.clientTLS(); err != nil {
+		if opts.TLS, err = config.ZEOClientTLS(z); err != nil {
 			return nil, fmt.Errorf("ssl: %w", err)
 		}
 	}
@@ -389,26 +362,19 @@ func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options, as opening
 	return s, nil
 }
 
-func (z *ZEOClient) addresses() (all []string) {
-	for _, a := range z.Servers {
-		all = append(all, a.String())
-	}
-	return all
-}
-
 // redialInterval is the pause between the connection attempts of openWaiting.
 const redialInterval = 500 * time.Millisecond
 
 // openWaiting opens a client that is served directly, and waits for its server as configured.
 // Backends do not wait, because a mirror can start without them.
-func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
+func openWaiting(ctx context.Context, z *config.ZEOClient, logger *slog.Logger) (storage.Storage, error) {
 	if !z.Wait {
-		return z.open(ctx, zeoclient.Options{Logger: logger}, opening.Client{})
+		return openClient(ctx, z, zeoclient.Options{Logger: logger}, opening.Client{})
 	}
 	wait := time.NewTimer(z.WaitTimeout)
 	defer wait.Stop()
 	for {
-		s, err := z.open(ctx, zeoclient.Options{Logger: logger}, opening.Client{})
+		s, err := openClient(ctx, z, zeoclient.Options{Logger: logger}, opening.Client{})
 		if err == nil || isPermanent(err) {
 			return s, err
 		}
@@ -428,29 +394,24 @@ func isPermanent(err error) bool {
 	return errtype.Is[*storage.InvalidError](err) || errtype.Is[*storage.ReadOnlyError](err)
 }
 
-func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, error) {
-	cfg := raidstorage.Config{Name: name, Force: m.Force, Logger: logger, TempDirs: tempDirs(Storage{Kind: m})}
-	for _, k := range m.keys(&cfg) {
-		k.pass()
-	}
-	if err := m.checkBlobSettings(); err != nil {
+// MirrorConfig returns the configuration of the mirror m, with backends that this process opens itself.
+func MirrorConfig(m *config.Mirror, name string, logger *slog.Logger) (raidstorage.Config, error) {
+	cfg := config.MirrorSettings(m)
+	cfg.Name, cfg.Logger, cfg.TempDirs = name, logger, tempDirs(config.Storage{Kind: m})
+	if err := config.CheckBlobSettings(m); err != nil {
 		return cfg, err
 	}
-	cfg.Restored, cfg.Scrub.Interval = m.restoresIfMissing(), m.scrubInterval()
-	if !m.AutoRecover {
-		cfg.AutoRecover = raidstorage.AutoRecoverOff
-	}
 	for _, v := range m.Members {
-		open, err := opener(v, m, backendLogger(logger, v), m.ownTempDirs())
+		open, err := opener(v, m, backendLogger(logger, v), ownTempDirs(m))
 		if err != nil {
 			return cfg, err
 		}
-		f, isFile := v.Kind.(*FileStorage)
+		f, isFile := v.Kind.(*config.FileStorage)
 		if isFile && !f.ReadOnly {
-			open = m.marking(open, f.Path, backendLogger(logger, v))
+			open = marking(m, open, f.Path, backendLogger(logger, v))
 		}
-		cfg.Backends = append(cfg.Backends, storage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: location(v),
-			Role: v.Role, Bandwidth: v.Bandwidth, Local: isFile})
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: v.Name, Open: open, Identity: config.BackendIdentity(v, m.StateDir),
+			Place: config.Location(v), Role: v.Role, Bandwidth: v.Bandwidth, Local: isFile})
 	}
 	return cfg, nil
 }
