@@ -1,0 +1,83 @@
+package running
+
+import (
+	"context"
+	"errors"
+	"io"
+	"path/filepath"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/state/statedir"
+)
+
+const (
+	// The kinds of the warnings that the disk of the state directory hangs, and that the directory cannot be recreated.
+	warningStateDirHung, warningStateDirLost = "state-dir-hung", "state-dir-lost"
+
+	stateDirPoll = 2 * time.Second
+)
+
+// stateDirWatch keeps these warnings up to date. An idle mirror does not use the directory, and a
+// commit reports it only after a longer timeout. Each probe also lets the mirror recreate it (rule F5).
+type stateDirWatch struct {
+	m     *raidstorage.Mirror
+	dir   string
+	guard *diskguard.Guard
+	stop  func()
+	lost  bool // at the last probe
+}
+
+// watchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
+func watchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
+	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
+	w.stop = background.Go(context.Background(), func(ctx context.Context) {
+		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(stateDirPoll)) {
+			if err := w.probe(ctx, timeout); ctx.Err() == nil {
+				w.warn(err)
+			}
+		}
+	})
+	return w
+}
+
+func (w *stateDirWatch) probe(ctx context.Context, timeout time.Duration) error {
+	return w.guard.Do(ctx, timeout, func() (err error) {
+		// The next write reports faults other than a hang.
+		_, _ = osfile.ReadUncached(filepath.Join(w.dir, "membership.json"), 1)
+		if notes, ok := w.m.Notebook(); ok { // waits behind a write, which a frozen file system blocks
+			_, err = notes.ReadNote(ctx, "probe")
+		}
+		return err
+	})
+}
+
+func (w *stateDirWatch) warn(err error) {
+	if hung, ok := errors.AsType[*diskguard.HungError](err); ok {
+		w.m.SetWarning(raidstorage.Warning{Kind: warningStateDirHung, Message: "state directory: " + hung.Error(),
+			Hint: "commits stop until the disk responds; loads continue"})
+		return
+	}
+	w.m.ClearWarning(warningStateDirHung, "")
+	if lost, ok := errors.AsType[*statedir.LostError](err); ok {
+		w.lost = true
+		w.m.SetWarning(raidstorage.Warning{Kind: warningStateDirLost, Message: lost.Problem(),
+			Hint: "commits stop until this is corrected; do not restart the server; " + lost.Hint})
+	} else if w.lost {
+		w.lost = false
+		w.m.ClearWarning(warningStateDirLost, "")
+		for _, b := range w.m.Status().Backends { // their supervisors resume commits, but have backed off
+			w.m.Retry(b.Name)
+		}
+	}
+}
+
+// Close implements io.Closer.
+func (w *stateDirWatch) Close() error {
+	w.stop()
+	return nil
+}
