@@ -43,5 +43,5 @@ func FailSyncsOfBlobDirectories(s *Storage) {
 
 // OpenWrappedSource opens a wrapped file as the source of a copy.
 func OpenWrappedSource(ctx context.Context, path string, peers heal.Peers, wrap func(File) File) (*Storage, error) {
-	return openWith(openargs.WithPeers(ctx, sourcePeers{peers}), path, Options{ReadOnly: true}, wrap)
+	return openWith(openargs.WithPeers(ctx, openargs.SourcePeers{Peers: peers}), path, Options{ReadOnly: true}, wrap)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -19,9 +18,6 @@ import (
 // file (rule V16). The tool changes neither the file nor the sums.
 // A read-only storage has the checked reads of a backend, except that a rebuilt block only goes to the reader. An
 // inspection and a truncation must see the file as it is, so they use an audit instead.
-
-// sourcePeers are the peers of a read-only storage that is the source of a copy.
-type sourcePeers struct{ heal.Peers }
 
 // loadSumsBeside is loadSums for a read-only storage. It reports whether the sums of the blobs belong to another log.
 func (s *Storage) loadSumsBeside(ctx context.Context, size int64, blobDir string) (foreign bool) {

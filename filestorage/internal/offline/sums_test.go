@@ -13,9 +13,9 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -63,7 +63,8 @@ func rotLog(t *testing.T, path, good, bad string) {
 // markedInCopy returns the transactions that a copy of path would get with the damage mark.
 func markedInCopy(t *testing.T, path string) (tids []storage.TID) {
 	t.Helper()
-	s, err := opening.Private[*filestorage.Storage]().OpenSource(t.Context(), path, "", noDonors{})
+	ctx := openargs.WithPeers(t.Context(), openargs.SourcePeers{Peers: noDonors{}})
+	s, err := filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true})
 	failOn(t, err)
 	defer s.Close()
 	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {

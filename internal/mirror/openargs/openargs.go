@@ -10,6 +10,7 @@
 //	a standalone server        Disks, which its mirrors pass on
 //	a standalone storage       File
 //	a configured file backend  Spare
+//	a copy                     Peers, as [SourcePeers]
 //	a codec                    Peers and BelowCodec
 //
 // A file storage uses all fields. The client of another host uses Peers and the placement, and a nested mirror
@@ -54,6 +55,10 @@ type Args struct {
 	File  *rescue.File
 	Spare string
 }
+
+// SourcePeers are the Peers of a read-only file that is the source of a copy; a read-only file ignores any others. It checks
+// its reads against the sums beside it, and rebuilds a failing block for the reader, or else marks its transactions as damaged.
+type SourcePeers struct{ heal.Peers }
 
 type argsKey struct{}
 

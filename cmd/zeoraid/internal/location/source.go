@@ -11,9 +11,9 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,10 +49,10 @@ func (l Location) OpenSource(ctx context.Context, target archive.Target, check *
 
 // openFile opens a file read-only. c is nil for a reader that has no donors.
 func (c *Check) openFile(ctx context.Context, path, blobDir string) (*filestorage.Storage, error) {
-	if c == nil {
-		return filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true, BlobDir: blobDir})
+	if c != nil {
+		ctx = openargs.WithPeers(ctx, openargs.SourcePeers{Peers: c})
 	}
-	return opening.Private[*filestorage.Storage]().OpenSource(ctx, path, blobDir, c)
+	return filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true, BlobDir: blobDir})
 }
 
 // Sources implements [heal.Peers].
