@@ -94,7 +94,7 @@ type iteration struct {
 	mayProbe   bool          // it does not, and the caller needs to know
 	probing    bool          // the caller has asked for records; some callers only read the metadata
 	headers    bool          // the caller has announced that it will not
-	mayDiscard bool          // see privateAPI.ReloadLargeRecords
+	mayDiscard bool          // see opening.Client.ReloadsLarge
 }
 
 // queuedCall is a call with its arguments.
@@ -219,7 +219,7 @@ func (s *Storage) iterateInParts(ctx context.Context, c *conn, from, through sto
 // iterate runs one pair of iterators. After an error, next is the first tid that was not yielded.
 func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {
 	it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
-	it.mayDiscard = s.reloadsLarge && loadhint.IgnoresBlobs(ctx)
+	it.mayDiscard = s.opts.as.ReloadsLarge && loadhint.IgnoresBlobs(ctx)
 	if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
 		it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
 	}

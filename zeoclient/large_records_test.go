@@ -32,9 +32,11 @@ func TestLargeRecordsAfterSmallOnesDoNotAccumulate(t *testing.T) {
 		return int64(stats.HeapAlloc)
 	}
 	ctx, opts := loadhint.IgnoreBlobs(t.Context()), startZeoserver(t, false)
-	s := open(t, opts)
+	s, err := opening.Private[*zeoclient.Storage]().Open(t.Context(), opts, opening.Client{ReloadsLarge: true})
+	if err != nil {
+		t.Fatal(err)
+	}
 	defer s.Close()
-	opening.Private[*zeoclient.Storage]().ReloadLargeRecords(s)
 	storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
 		for oid := storage.OID(0); oid < small+large && err == nil; oid++ {
 			err = txn.Store(ctx, oid, 0, record(oid))

@@ -13,13 +13,11 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/show"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
-	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 const showHelp = "Prints objects, or their changes, as one line of JSON each. It needs neither Python nor the\n" +
@@ -159,6 +157,7 @@ func (c *showCommand) run(ctx context.Context) error {
 		neededThrough = location.Moment{TID: c.changes, Named: true}
 	}
 	needsFullHistory := c.history || c.changes != 0 || c.after.TID != 0
+	c.source.ReloadsLarge = true
 	s, err := c.source.Read(ctx, archive.Target{At: neededThrough.Last(), FullHistory: needsFullHistory})
 	if err != nil {
 		return err
@@ -207,9 +206,6 @@ func limitGarbage() {
 func (c *showCommand) print(ctx context.Context, s storage.Storage) error {
 	if c.ownsProcess {
 		limitGarbage()
-	}
-	if client, ok := s.(*zeoclient.Storage); ok {
-		opening.Private[*zeoclient.Storage]().ReloadLargeRecords(client)
 	}
 	c.printer = show.Printer{
 		Source:   s,

@@ -7,6 +7,9 @@ type Client struct {
 	// Replica makes Python's server invalidate its other clients' caches for restored records. That
 	// costs a round trip for each transaction.
 	Replica bool
+	// ReloadsLarge bounds the memory of iterations that ignore blobs: they discard an unexpectedly large record, and load it
+	// when it is due. That does not suit a copy, because a load finds only the last record that a transaction has for an object.
+	ReloadsLarge bool
 }
 
 // Python is the version of Python as which a client connects. A server admits only clients of its

@@ -72,6 +72,8 @@ type Location struct {
 	Python3 bool
 	// Replica means that other clients may read a server while transactions are copied to it.
 	Replica bool
+	// ReloadsLarge is the [opening.Client.ReloadsLarge] of a server.
+	ReloadsLarge bool
 
 	check *Check // see OpenSource
 }
@@ -223,7 +225,7 @@ func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, e
 			return nil, Refuse(hint, "the server requires a client certificate: %w", err)
 		}
 	}
-	as := opening.Client{Python: opening.AnyPython, Replica: l.Replica}
+	as := opening.Client{Python: opening.AnyPython, Replica: l.Replica, ReloadsLarge: l.ReloadsLarge}
 	if l.Python2 {
 		as.Python = opening.Python2
 	} else if l.Python3 {
