@@ -11,21 +11,26 @@ import (
 // This file finds the part of one record that a name in a path selects.
 
 // entries returns the attributes of o, or its items if it is a mapping or holds keys of a BTree. The keys of a
-// set have the value true. keyed is false if the state has another form. o may be nil.
-func (o *Object) entries() (pairs []Pair, keyed bool) {
+// set have the value true. keyed is false if the state has another form, such as that of a tree whose keys are in
+// other records. Only such a tree has a firstBucket, which is a [Ref] unless the tree is malformed. o may be nil.
+func (o *Object) entries() (pairs []Pair, firstBucket any, keyed bool) {
 	if o == nil || o.State == nil {
-		return nil, true
+		return nil, nil, true
 	}
 	if attributes, ok := o.State.(*Dict); ok {
 		if items, ok := wrapped(attributes).(*Dict); ok && len(attributes.Pairs) == 1 {
-			return items.Pairs, true
+			return items.Pairs, nil, true
 		}
-		return attributes.Pairs, true
+		return attributes.Pairs, nil, true
 	}
-	if n, ok := o.likelyNode(); ok && !n.inner {
-		return n.pairs(true), true
+	switch n, isNode := o.likelyNode(); {
+	case !isNode:
+		return nil, nil, false
+	case n.inner:
+		return nil, n.link, false
+	default:
+		return n.pairs(true), nil, true
 	}
-	return nil, false
 }
 
 // wrapped returns the attribute in which a PersistentMapping or PersistentList keeps its items, or nil.
@@ -52,7 +57,7 @@ func (v *Instance) likelyMembers() *List {
 func part(value any, name string) (any, bool) {
 	switch v := value.(type) {
 	case *Object:
-		pairs, keyed := v.entries()
+		pairs, _, keyed := v.entries()
 		if found, ok := find(pairs, name); ok {
 			return found, true
 		}

@@ -37,14 +37,7 @@ func (privateAPI) Step(open opener, from any, via []storage.OID, name string) (t
 }
 
 // Entries returns the attributes or items of o; see [Object.entries].
-func (privateAPI) Entries(o *Object) (pairs []Pair, keyed bool) { return o.entries() }
-
-// FirstBucket returns the first bucket of o, if o is a tree whose keys are in other records.
-func (privateAPI) FirstBucket(o *Object) (Ref, bool) {
-	n, isNode := o.likelyNode()
-	first, ok := n.link.(Ref)
-	return first, ok && isNode && n.inner
-}
+func (privateAPI) Entries(o *Object) (pairs []Pair, firstBucket any, keyed bool) { return o.entries() }
 
 // NewComparer returns a comparer for the values of two records.
 func (privateAPI) NewComparer() *comparer { return newComparer() }

@@ -172,7 +172,7 @@ func (r *Record) containers() (names []string) {
 }
 
 func (r *Record) entries() []zodb.Pair {
-	pairs, _ := opening.Private[*zodb.Decoder]().Entries(r.Object)
+	pairs, _, _ := opening.Private[*zodb.Decoder]().Entries(r.Object)
 	return pairs
 }
 

@@ -58,8 +58,8 @@ func (l *line) changes(before, after *zodb.Object) {
 	api := opening.Private[*zodb.Decoder]()
 	values := api.NewComparer()
 	defer func() { l.err = cmp.Or(values.Err(), l.err) }()
-	oldPairs, oldKeyed := api.Entries(before)
-	newPairs, newKeyed := api.Entries(after)
+	oldPairs, _, oldKeyed := api.Entries(before)
+	newPairs, _, newKeyed := api.Entries(after)
 	if !oldKeyed || !newKeyed {
 		if !values.Equal(stateOf(before), stateOf(after)) {
 			l.change(absent{}, stateOf(before), stateOf(after))

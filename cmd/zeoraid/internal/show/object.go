@@ -59,7 +59,9 @@ func (r *resolver) printBuckets(ctx context.Context, tree *zodb.Object) error {
 
 // firstBucket returns the first bucket of o, if o is a tree whose keys are in other records.
 func firstBucket(o *zodb.Object) (zodb.Ref, bool) {
-	return opening.Private[*zodb.Decoder]().FirstBucket(o)
+	_, first, _ := opening.Private[*zodb.Decoder]().Entries(o)
+	ref, ok := first.(zodb.Ref)
+	return ref, ok
 }
 
 // printRecordError prints the line of a [*objpath.RecordError], and returns any other error.
