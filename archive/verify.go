@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -66,16 +67,11 @@ var errNoRoom = errors.New("not enough free space")
 // hashes all its blobs. It reads everything from the store, including the header. If it finds damage,
 // the error matches [ErrDamaged], and the report lists the problems.
 func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, error) {
-	return a.verify(ctx, opts, ignoreProgress)
-}
-
-func (a *Archive) verify(ctx context.Context, opts VerifyOptions, progress verifyProgress) (VerifyReport, error) {
 	fresh, err := a.reopen(ctx)
 	if err != nil {
 		return VerifyReport{}, err
 	}
 	v := fresh.newVerifier(opts)
-	v.progress = progress
 	if err = v.note(v.verifyLatest(ctx)); err == nil && opts.Full {
 		err = v.readEverything(ctx)
 	}
@@ -94,7 +90,6 @@ func (a *Archive) verify(ctx context.Context, opts VerifyOptions, progress verif
 type verifier struct {
 	a        *Archive
 	opts     VerifyOptions
-	progress verifyProgress
 	total    Summary // of point; zero while earlier states are read
 	started  time.Time
 	point    *Point // the latest state, from one base
@@ -120,7 +115,7 @@ type verifier struct {
 
 func (a *Archive) newVerifier(opts VerifyOptions) *verifier {
 	return &verifier{a: a, opts: opts, started: time.Now(), due: make(map[blobName]blobUse), badBlobs: make(map[blobName]blobUse),
-		damaged: make(map[string]bool), progress: ignoreProgress}
+		damaged: make(map[string]bool)}
 }
 
 // choose selects the base from which to restore. Its chain must be complete.
@@ -312,7 +307,7 @@ func (v *verifier) checkFile(ctx context.Context) error {
 	// Unreadable pickles, dangling references and damage marks are faults of the source, not of the archive.
 	const kindMarked = "damaged"
 	var finding error
-	checked := func(done, total int64) { v.progress("checking the restored file", done, total) }
+	checked := func(done, total int64) { progress.Count(ctx, "checking the restored file", done, total) }
 	_, err = filestorage.Check(ctx, path, filestorage.InspectOptions{Opaque: true, Progress: checked, Found: func(f filestorage.Finding) {
 		if !f.Warning && f.Kind != kindMarked && finding == nil {
 			finding = newError(ErrDamaged, "", "the restored file is damaged: %s", f.Text)
@@ -389,7 +384,7 @@ func (v *verifier) appendLog(ctx context.Context, w *logcopy.Writer, p *Point) e
 		}
 		last = txn.TID
 		count++
-		v.progress("restoring transactions", count, v.total.Transactions)
+		progress.Count(ctx, "restoring transactions", count, v.total.Transactions)
 	}
 	return nil
 }
@@ -454,7 +449,7 @@ func (v *verifier) tryHashDue(ctx context.Context) error {
 		} else if blob := v.stored.find(use.name()); blob != nil {
 			blob.mark(blobHashed)
 		}
-		v.progress("hashing blobs", v.report.Blobs, v.total.Blobs)
+		progress.Count(ctx, "hashing blobs", v.report.Blobs, v.total.Blobs)
 		return v.note(err)
 	})
 }
@@ -493,7 +488,7 @@ func (v *verifier) readEverything(ctx context.Context) error {
 	var count int64
 	visit := func(e *entry) error {
 		count++
-		v.progress("reading earlier transactions", count, 0)
+		progress.Count(ctx, "reading earlier transactions", count, 0)
 		return v.checkBlobs(ctx, e)
 	}
 	// A segment that no longer exists has been merged or has expired since the listing.

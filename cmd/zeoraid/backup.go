@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
+	tasks "github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -249,7 +249,7 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 	a, err := f.open(ctx, archive.Open)
 	if err == nil {
 		p := e.newProgress("backup verify", *quiet || f.json || !e.terminal) // cron mails any output
-		report, err = opening.Private[*archive.Archiver]().Verify(ctx, a, opts, p.step)
+		report, err = a.Verify(tasks.WithBoard(ctx, &tasks.Board{OnCount: p.step}), opts)
 		p.clear()
 		if offer := f.offerComplete(ctx, a, opts.Run, err); offer != "" {
 			err = &location.Refusal{Err: err, Hint: offer}

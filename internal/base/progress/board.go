@@ -10,6 +10,9 @@ import (
 // Board lists the long tasks of a start, which run concurrently and deep inside backends. The zero
 // value is empty. It is safe for concurrent use.
 type Board struct {
+	// OnCount receives the calls of [Count]. It may be set before the first use.
+	OnCount func(step string, done, total int64)
+
 	mu    sync.Mutex // guards tasks and their fields
 	tasks []*Task    // oldest first
 }
@@ -37,6 +40,14 @@ type boardKey struct{}
 // WithBoard returns a context whose tasks appear on b, and on no other board.
 func WithBoard(ctx context.Context, b *Board) context.Context {
 	return context.WithValue(ctx, boardKey{}, b)
+}
+
+// Count passes the step of a job, and how much of it is done, to the board of ctx. total is 0 if it is unknown.
+// The calls of one job must not be concurrent.
+func Count(ctx context.Context, step string, done, total int64) {
+	if b, _ := ctx.Value(boardKey{}).(*Board); b != nil && b.OnCount != nil {
+		b.OnCount(step, done, total)
+	}
 }
 
 // Start adds a task to the board of ctx, or returns nil if there is none. title is a phrase such as
