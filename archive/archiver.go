@@ -103,8 +103,6 @@ type Archiver struct {
 	refused bool          // it has found the archive owned by another mirror
 	isCopy  bool          // it has seen that owner object
 	judged  string        // the run because of which it is refused, once it has given a verdict on that
-
-	copiedAccepted []acceptedBlob // see privateAPI.CopyAccepted
 }
 
 // NewArchiver validates cfg and returns an archiver. It does not access the store, so that a server

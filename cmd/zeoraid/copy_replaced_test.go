@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -178,9 +179,9 @@ func TestCopyComparesReplacedBlobsOnlyOnce(t *testing.T) {
 	must(t, err)
 	must(t, ar.Sync(ctx, archive.Source{Storage: source}))
 
-	_, err = private.CopyAccepted(ctx, ar, point, func() { t.Error("the source is reported as damaged") })
+	copied, err := private.CopyReplaced(ctx, ar, source, 0, func(compare.BlobID, error) { t.Error("the source is reported as damaged") })
 	must(t, err)
-	if !private.HasCopiedAccepted(ar, point) {
+	if !copied.Covers(point) {
 		t.Error("the next poll would compare the replaced blobs again")
 	}
 }

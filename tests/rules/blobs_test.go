@@ -27,7 +27,7 @@ func directBlobUsers() map[string]string {
 
 		// Relays: the mode comes from the writer, and the damage reaches it.
 		"archive/blob_source.go":                  "behind openSource",
-		"archive/changed_copy.go":                 "only compares, and skips a damaged blob",
+		"archive/copy_replaced.go":                "only compares, and skips a damaged blob",
 		"blob_read.go":                            "falls back on other backends",
 		"recovery_copy.go":                        "meters a byte copy",
 		"internal/mirror/guard/iterate.go":        "a blob that a wrapped file has lost",

@@ -78,6 +78,9 @@ func (s *Archived) Refresh(ctx context.Context) error {
 	return err
 }
 
+// RestorePoint returns Point, in which a copy to another archive finds the replaced blobs.
+func (s *Archived) RestorePoint() *archive.Point { return s.Point }
+
 // Name returns the location of the archive.
 func (s *Archived) Name() string { return s.Archive.Name() }
 
