@@ -89,7 +89,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	s.data.Disks = cmp.Or(openargs.Of(ctx).Disks, new(turns.Disks))
 	s.records = openargs.Of(ctx).Cache
 	s.onDamage = openargs.Of(ctx).OnDamage
-	if peers, isSource := openargs.Of(ctx).Peers.(sourcePeers); isSource {
+	if peers, isSource := openargs.Of(ctx).Peers.(openargs.SourcePeers); isSource {
 		s.peers = peers
 	} else if !opts.ReadOnly {
 		s.peers = openargs.Of(ctx).Peers

@@ -44,8 +44,6 @@ type Storage struct {
 	breaks     atomic.Uint64                 // counts the connections, each of which may lead to a restored database
 	checked    atomic.Bool                   // the owner calls Check, and reopens the storage after a lost connection
 
-	reloadsLarge bool // see privateAPI.ReloadLargeRecords
-
 	stop         context.CancelFunc
 	closed       <-chan struct{}
 	reconnectNow chan struct{} // skips the backoff; capacity 1

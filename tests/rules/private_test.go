@@ -12,11 +12,10 @@ import (
 func privateMethods() map[string]string {
 	return map[string]string{
 		// Variants of released functions, which have no parameter for what the server passes.
-		"config.Open":            "the choice of a restore",
-		"filestorage.OpenSource": "other copies, for the damaged blocks of a read-only file",
-		"raidstorage.Open":       "the choice of a restore, and the current temporary directories",
-		"zeoclient.Open":         "the role of the client",
-		"zeoserver.New":          "the current temporary directories",
+		"config.Open":      "the choice of a restore",
+		"raidstorage.Open": "the choice of a restore, and the current temporary directories",
+		"zeoclient.Open":   "the role of the client",
+		"zeoserver.New":    "the current temporary directories",
 
 		// What the server and the commands need to know about a configuration.
 		"config.Add":             "the lines that zeoraid add inserts, which need the parser's positions",
@@ -43,13 +42,8 @@ func privateMethods() map[string]string {
 		// A restore asks the previous owner of an archive only once.
 		"archive.StakeClaim": "asks, and leaves the question open",
 
-		// The progress of zeoraid backup verify.
-		"archive.Verify": "reports each step while it runs",
-
 		// A copy to an archive takes over replaced blobs.
-		"archive.CopyChanged":       "compares the archived blobs with a server or a file",
-		"archive.CopyAccepted":      "stores the contents that were accepted in the source",
-		"archive.HasCopiedAccepted": "whether a followed source without new commits has any",
+		"archive.CopyReplaced": "finds them in the source, and stores them in a new base",
 
 		// Package backup refuses a mirror that has lost its database.
 		"archive.CheckEmpty": "whether the archive of an empty mirror holds one",
@@ -65,8 +59,7 @@ func privateMethods() map[string]string {
 		"config.Forget":      "closed mirrors leave the open ones",
 		"config.Join":        "added mirrors join them",
 		"config.OpenApart":   "added mirrors open while the others are served",
-		"zeoserver.Add":      "one more storage is served",
-		"zeoserver.Remove":   "a suspended storage becomes unknown",
+		"zeoserver.Set":      "one more storage is served, or a suspended one becomes unknown",
 
 		// Access to the server of zeoraid. A custom server chooses its own listeners.
 		"admin.RequireOperator": "the admin port admits no user whom the ZEO addresses keep out",
@@ -83,14 +76,12 @@ func privateMethods() map[string]string {
 		"storage.Shared": "one cache for the transactions of a storage",
 
 		// Reading for zeoraid show and for restores.
-		"filestorage.OpenBlobFiles":    "the blobs of a backend whose log is lost",
-		"zeoclient.ReloadLargeRecords": "bounds the memory of an iteration",
-		"zodb.AppendJSON":              "JSON with a limit on its length",
-		"zodb.Decode":                  "decoding with a limit on its memory",
-		"zodb.Entries":                 "the items of a container, for the path of an object",
-		"zodb.FirstBucket":             "the start of a BTree",
-		"zodb.NewComparer":             "the differences between revisions",
-		"zodb.Step":                    "one step of a path",
+		"filestorage.OpenBlobFiles": "the blobs of a backend whose log is lost",
+		"zodb.AppendJSON":           "JSON with a limit on its length",
+		"zodb.Decode":               "decoding with a limit on its memory",
+		"zodb.Entries":              "the items of a container, for the path of an object",
+		"zodb.NewComparer":          "the differences between revisions",
+		"zodb.Step":                 "one step of a path",
 	}
 }
 
