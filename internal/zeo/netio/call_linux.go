@@ -17,7 +17,10 @@ const maxRawCall = 64 << 10
 // CPUs, that thread delays the client that is about to read the reply.
 
 func write(fd uintptr, b []byte) (int, error) {
-	return raw(syscall.SYS_WRITE, fd, b[:min(len(b), maxRawCall)])
+	if len(b) > maxRawCall { // in pieces, it would wake the peer for each
+		return syscall.Write(int(fd), b)
+	}
+	return raw(syscall.SYS_WRITE, fd, b)
 }
 
 func read(fd uintptr, b []byte) (int, error) {
