@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -154,33 +155,48 @@ func (u *undeleter) attempt(ctx context.Context) (err error) {
 	return u.commit(ctx, txn)
 }
 
-// loadBoth is the loader of the subtree. It also looks each object up in the destination, so that those round trips overlap.
-func (u *undeleter) loadBoth(ctx context.Context, oid storage.OID) (object, error) {
-	o, err := asOf(u.Source, u.Before)(ctx, oid)
-	if err == nil && o.Data != nil {
-		o.current, err = u.loadCurrent(ctx, o)
+// loadBoth is the loader of the subtree. It also looks the objects up in the destination, so that those round trips overlap.
+func (u *undeleter) loadBoth(ctx context.Context, oids []storage.OID) []object {
+	objects := loadAll(ctx, u.Source, oids, u.Before)
+	var missing []*object // in the destination
+	var missingOIDs []storage.OID
+	for i, current := range loadAll(ctx, u.Storage, oids, storage.MaxTID) {
+		o := &objects[i]
+		if o.Data == nil || o.err != nil {
+			continue
+		}
+		o.current, o.err = current.Revision, current.err
+		if current.Data == nil && current.err == nil {
+			missing = append(missing, o)
+			missingOIDs = append(missingOIDs, o.oid)
+		}
 	}
-	return o, err
-}
-
-// loadCurrent returns the current revision of o in the destination. If there is none, the result has only the serial
-// on which to base a store.
-func (u *undeleter) loadCurrent(ctx context.Context, o object) (storage.Revision, error) {
-	current, err := load(ctx, u.Storage, o.oid, storage.MaxTID)
-	if err != nil || current.Data != nil {
-		return current, err
-	}
-	// An object whose creation was undone, or that an external collector deleted, still has a serial.
-	history, err := u.history(ctx, o.oid, 1)
-	if err != nil || len(history) == 0 {
+	// An object whose creation was undone, or that an external collector deleted, still has a serial. A load
+	// before the first tid distinguishes it from an unknown one, and costs less than its history.
+	var lookups sync.WaitGroup
+	for i, first := range loadAll(ctx, u.Storage, missingOIDs, 1) {
+		o := missing[i]
 		// An unknown oid accepts any serial. With 0, a ZEO server would send no invalidation, and
 		// clients would keep the revision that they cached before the pack.
-		return storage.Revision{Serial: o.Serial}, err
+		o.current.Serial, o.err = o.Serial, first.err
+		if first.later {
+			lookups.Go(func() { o.current.Serial, o.err = u.deletedSerial(ctx, o) })
+		}
 	}
-	if current, err = load(ctx, u.Storage, o.oid, history[0].TID+1); err != nil || current.Data != nil {
-		return storage.Revision{}, errors.Join(err, errChanged) // it has just been created
+	lookups.Wait()
+	return objects
+}
+
+// deletedSerial returns the serial on which to base a store of o, which has records in the destination, but no current revision.
+func (u *undeleter) deletedSerial(ctx context.Context, o *object) (storage.TID, error) {
+	history, err := u.history(ctx, o.oid, 1)
+	if err != nil || len(history) == 0 {
+		return o.Serial, err
 	}
-	return storage.Revision{Serial: history[0].TID}, nil
+	if current, err := load(ctx, u.Storage, o.oid, history[0].TID+1); err != nil || current.Data != nil {
+		return 0, errors.Join(err, errChanged) // it has just been created
+	}
+	return history[0].TID, nil
 }
 
 // visit stages an object of the subtree, unless it is reachable. txn is nil in a dry run.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
@@ -17,20 +16,14 @@ type object struct {
 	oid  storage.OID
 	refs []storage.OID // valid only during the visit
 	weak bool          // it also has weak or cross-database references
+	err  error         // of its load; nil if the object does not exist
 
+	later   bool             // it exists, but only at later tids
 	current storage.Revision // in the destination; only undeleter.loadBoth sets it
 }
 
-// A loader returns an object without its references. A walk calls it concurrently.
-type loader func(context.Context, storage.OID) (object, error)
-
-// asOf returns the loader of the state of s before a tid.
-func asOf(s storage.Storage, before storage.TID) loader {
-	return func(ctx context.Context, oid storage.OID) (object, error) {
-		rev, err := load(ctx, s, oid, before)
-		return object{Revision: rev, oid: oid}, err
-	}
-}
+// A loader returns a batch of objects, without their references.
+type loader func(context.Context, []storage.OID) []object
 
 func (o object) isBlob() bool {
 	data, _ := pickleref.Prefix(o.Data, pickleref.MaxClassPickle) // the walk has already decoded it once
@@ -49,7 +42,8 @@ const concurrentLoads = 16
 // walk visits the objects in queue and then, breadth-first, those that they reference, as of before.
 // It adds each object to seen, and follows no reference to an object that is already there.
 func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID, seen objgraph.Set, queue []storage.OID, visit func(object) error) error {
-	return r.walkWith(ctx, asOf(s, before), seen, queue, visit)
+	from := func(ctx context.Context, oids []storage.OID) []object { return loadAll(ctx, s, oids, before) }
+	return r.walkWith(ctx, from, seen, queue, visit)
 }
 
 // walkWith is walk with any loader.
@@ -62,9 +56,8 @@ func (r *reader) walkWith(ctx context.Context, from loader, seen objgraph.Set, q
 	for len(queue) > 0 {
 		batch := queue[:min(len(queue), concurrentLoads)]
 		queue = queue[len(batch):]
-		objects, errs := loadAll(ctx, from, batch)
-		for i, oid := range batch {
-			o, err := objects[i], errs[i]
+		for _, o := range from(ctx, batch) {
+			err := o.err
 			if o.Data != nil && err == nil {
 				refs, err = scanner.References(refs[:0], o.Data)
 				o.refs, o.weak = refs, scanner.Omitted()
@@ -79,7 +72,7 @@ func (r *reader) walkWith(ctx context.Context, from loader, seen objgraph.Set, q
 			case errStop:
 				return nil
 			default:
-				return fmt.Errorf("object %v: %w", oid, err)
+				return fmt.Errorf("object %v: %w", o.oid, err)
 			}
 			for _, ref := range o.refs {
 				if seen.Add(ref) {
@@ -93,24 +86,4 @@ func (r *reader) walkWith(ctx context.Context, from loader, seen objgraph.Set, q
 		}
 	}
 	return nil
-}
-
-// loadAll loads objects concurrently.
-func loadAll(ctx context.Context, from loader, oids []storage.OID) ([]object, []error) {
-	objects, errs := make([]object, len(oids)), make([]error, len(oids))
-	var loads sync.WaitGroup
-	for i, oid := range oids {
-		loads.Go(func() { objects[i], errs[i] = from(ctx, oid) })
-	}
-	loads.Wait()
-	return objects, errs
-}
-
-// load is LoadBefore, but returns a zero revision for an object that does not exist.
-func load(ctx context.Context, s storage.Storage, oid storage.OID, before storage.TID) (storage.Revision, error) {
-	rev, err := s.LoadBefore(ctx, oid, before)
-	if isNotFound(err) {
-		return storage.Revision{}, nil
-	}
-	return rev, err
 }
