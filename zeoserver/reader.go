@@ -40,8 +40,10 @@ const (
 	minConcurrentRun = 32
 	maxConcurrentRun = 4096
 	// maxSoloLoads ends a concurrent run after this many consecutive loads that overlapped no other
-	// load.
+	// load. The next run then needs slow loads of soloBackoff more, because a client with one load in
+	// flight would otherwise pay for a goroutine with most of its slow loads.
 	maxSoloLoads = 3
+	soloBackoff  = 30 * time.Millisecond
 )
 
 // errHandedOver ends a stalled reader after another goroutine has taken over.
@@ -53,7 +55,7 @@ type reader struct {
 	frames         *zeowire.FrameReader
 	decoder        zeowire.Decoder
 	registered     bool
-	slowFor        time.Duration        // total latency of the latest consecutive slow loads
+	slowFor        time.Duration        // total latency of the latest consecutive slow loads, less any soloBackoff
 	concurrentLeft int                  // loads left in the concurrent run
 	concurrentRun  int                  // length of the last run; 0 after a fast load
 	soloLoads      int                  // consecutive loads of the run that overlapped no other
@@ -277,7 +279,7 @@ func (r *reader) nextIsConcurrent(alone bool) bool {
 		r.soloLoads = 0
 	} else if r.soloLoads++; r.soloLoads > maxSoloLoads {
 		r.soloLoads = 0
-		r.slowFor = 0
+		r.slowFor = -soloBackoff
 		r.concurrentLeft = 0
 		r.concurrentRun = 0
 	}

@@ -81,6 +81,29 @@ func TestLoadsRunConcurrentlyOnlyIfSeveralArePending(t *testing.T) {
 	}
 }
 
+func TestSlowLoadsOfASingleThreadRarelyGetAGoroutine(t *testing.T) {
+	t.Parallel()
+	const loads = 1000
+	var r reader
+	concurrent := func(alone bool) (n int) {
+		for range loads {
+			if r.nextIsConcurrent(alone) {
+				n++
+				r.concurrentLeft--
+			} else {
+				r.observeLoad(slowLoadTotal / 2)
+			}
+		}
+		return n
+	}
+	if n := concurrent(true); n > loads/10 {
+		t.Errorf("%d of %d loads in a row got a goroutine", n, loads)
+	}
+	if n := concurrent(false); n < loads*9/10 {
+		t.Errorf("only %d of %d overlapping loads got a goroutine afterwards", n, loads)
+	}
+}
+
 // watched returns a watch, and a channel that receives the times at which the watchdog finds it
 // stalled.
 func watched(d *watchdog) (w *readerWatch, late chan time.Time) {
