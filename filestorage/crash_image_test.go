@@ -19,7 +19,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -65,9 +64,9 @@ func (c *committer) upload(oids []storage.OID) error {
 		text := strings.Repeat(fmt.Sprintf("%v ", oid), 1+c.r.IntN(100))
 		blob := storage.NewBlob{OID: oid, Bytes: io.NewSectionReader(strings.NewReader(text), 0, int64(len(text)))}
 		if c.r.IntN(2) == 0 {
-			sums := new(blobdir.Sums)
+			sums := new(readers.Sums)
 			sums.Add([]byte(text))
-			blob.Bytes = blobdir.WithSums(blob.Bytes, sums)
+			blob.Bytes = readers.WithSums(blob.Bytes, sums)
 			blob.Path = filepath.Join(c.w.opts.BlobDir, "tmp", fmt.Sprint("upload-", oid))
 			c.w.must(os.WriteFile(blob.Path, []byte(text), 0o600))
 			defer os.Remove(blob.Path)

@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -48,7 +48,7 @@ type opLog struct {
 	keepBlobs    bool            // another vote may need the blob files
 	ops          []op            // the operations in memory, which come first
 	blobs        []string        // paths of the blob files, which the log owns
-	blobSums     []*blobdir.Sums // for each of blobs; nil for a file that the client has written itself
+	blobSums     []*readers.Sums // for each of blobs; nil for a file that the client has written itself
 	prestaged    prestagedBlobs
 	newestSerial storage.TID // of all operations
 
@@ -94,7 +94,7 @@ func (l *opLog) reserve(n int64) bool {
 }
 
 // addBlob is like add for a record with a blob. The log takes ownership of the file at path.
-func (l *opLog) addBlob(o op, data []byte, path string, sums *blobdir.Sums) error {
+func (l *opLog) addBlob(o op, data []byte, path string, sums *readers.Sums) error {
 	l.blobs = append(l.blobs, path)
 	l.blobSums = append(l.blobSums, sums)
 	o.kind, o.blob = opBlob, uint32(len(l.blobs))

@@ -11,13 +11,13 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/pool"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // chunkSize is the part of a blob that one CRC-32C covers.
-const chunkSize = blobdir.ChunkSize
+const chunkSize = readers.ChunkSize
 
 // sums holds the size of a blob and the CRC-32C of each chunk. The zero value describes an empty blob, and
 // a nil pointer one that has no sums.
@@ -56,7 +56,7 @@ func extendCRC(crc uint32, b []byte) uint32 {
 
 // add appends b to the blob.
 func (m *sums) add(b []byte) {
-	all := blobdir.Sums{Size: m.size, CRCs: m.crcs}
+	all := readers.Sums{Size: m.size, CRCs: m.crcs}
 	all.Add(b)
 	m.size, m.crcs = all.Size, all.CRCs
 }

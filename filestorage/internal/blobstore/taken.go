@@ -11,8 +11,8 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -86,7 +86,7 @@ func (s *Store) makeDirsFor(ctx context.Context, blobs []storage.NewBlob) error 
 // takeOne links the file of b, or else copies its contents.
 func (s *Store) takeOne(ctx context.Context, b storage.NewBlob) (*Staged, error) {
 	u := Upload{Op: "take blob", OID: b.OID}
-	if known := blobdir.SumsOf(b.Bytes); known != nil {
+	if known := readers.SumsOf(b.Bytes); known != nil {
 		u.sums = &sums{size: known.Size, crcs: known.CRCs}
 	}
 	if staged, err := s.linkFile(ctx, u, b.Path); err == nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -15,9 +15,9 @@ import (
 func summedUpload(t *testing.T, arrived, contents string) storage.NewBlob {
 	path := filepath.Join(t.TempDir(), "upload")
 	check(t, os.WriteFile(path, []byte(contents), 0o600))
-	sums := new(blobdir.Sums)
+	sums := new(readers.Sums)
 	sums.Add([]byte(arrived))
-	return storage.NewBlob{OID: one.OID, Path: path, Bytes: blobdir.WithSums(strings.NewReader(contents), sums)}
+	return storage.NewBlob{OID: one.OID, Path: path, Bytes: readers.WithSums(strings.NewReader(contents), sums)}
 }
 
 func takeBlob(t *testing.T, s *Store, blob storage.NewBlob) *prestagedBlob {

@@ -1,11 +1,11 @@
-package blobdir
+package readers
 
 import (
 	"hash/crc32"
 	"io"
 )
 
-// ChunkSize is the part of a blob that one CRC-32C covers. It is part of the format of the file with [SumsSuffix].
+// ChunkSize is the part of a blob that one CRC-32C covers. It is part of the format of Data.fs.blobsums.
 const ChunkSize = 1 << 20
 
 // Sums holds the size of a blob and the CRC-32C of each chunk. The zero value describes an empty blob.
