@@ -61,12 +61,13 @@ func newBlobSpool(ctx context.Context, cfg *Config, blob io.Reader) (*blobSpool,
 	if err != nil {
 		return nil, err
 	}
-	size, err := appendBlob(ctx, f, blob)
+	sums := new(readers.Sums)
+	_, err = appendBlob(ctx, f, io.TeeReader(blob, sums))
 	damage := heal.DamageOf(err)
 	if err != nil && damage == nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, size), damage: damage}, nil
+	return &blobSpool{file: f, bytes: readers.WithSums(f, sums), damage: damage}, nil
 }
 
 // openBlobSpool returns a spool that reads the file at path.
@@ -119,7 +120,11 @@ func (s *session) fromSpool(bytes *io.SectionReader) *io.SectionReader {
 	if s == nil {
 		return bytes
 	}
-	return io.NewSectionReader(countedReads{bytes, &s.spoolReads}, 0, bytes.Size())
+	counted := countedReads{bytes, &s.spoolReads}
+	if sums := readers.SumsOf(bytes); sums != nil {
+		return readers.WithSums(counted, sums)
+	}
+	return io.NewSectionReader(counted, 0, bytes.Size())
 }
 
 type countedReads struct {

@@ -7,12 +7,15 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -140,6 +143,70 @@ func TestUploadThatDecaysBeforeItsVoteIsNotServed(t *testing.T) {
 	}
 	if !bytes.Equal(c.loadBlob(2, serial), large) {
 		t.Error("the intact blob differs")
+	}
+}
+
+// An upload waits on one disk. If that disk damages it, no replica would be intact.
+func TestUploadThatDecaysBeforeItIsCopiedFailsItsVote(t *testing.T) {
+	t.Parallel()
+	file := func(t *testing.T) storage.Storage {
+		dir := t.TempDir()
+		s, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	memory := func(*testing.T) storage.Storage { return memstorage.New("memory") }
+	mirrorWith := func(second func(*testing.T) storage.Storage) func(*testing.T) storage.Storage {
+		return func(t *testing.T) storage.Storage {
+			cfg := raidstorage.Config{StateDir: t.TempDir()}
+			for i, s := range []storage.Storage{file(t), second(t)} {
+				open := func(context.Context) (storage.Storage, error) { return s, nil }
+				cfg.Backends = append(cfg.Backends, storage.Backend{Name: strconv.Itoa(i), Open: open})
+			}
+			m, err := raidstorage.Open(t.Context(), cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return m
+		}
+	}
+	for name, open := range map[string]func(*testing.T) storage.Storage{
+		"a backend copies it before the vote": mirrorWith(file),
+		"a backend copies it with the vote":   mirrorWith(memory),
+		"the storage copies it with the vote": memory,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, temp := open(t), t.TempDir()
+			c := serve(t, zeoserver.Config{TempDir: temp, Storages: map[string]storage.Storage{"1": s}}).connect(t)
+			c.tpcBegin(1)
+			c.storeBlob(1, 1, 0, "record", []byte("good"))
+			c.must("ping")
+			uploads, _ := filepath.Glob(filepath.Join(temp, "*"))
+			if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"), 0o600) != nil {
+				t.Fatalf("cannot damage the upload among %q", uploads)
+			}
+			if _, refused := c.call("vote", number(1)); refused == nil {
+				t.Fatal("the vote has accepted the damaged blob")
+			}
+			c.must("tpc_abort", number(1))
+
+			c.tpcBegin(2)
+			c.storeBlob(2, 1, 0, "record", []byte("good"))
+			c.must("vote", number(2))
+			serial, _ := c.must("tpc_finish", number(2)).TID()
+			if got := c.loadBlob(1, serial); string(got) != "good" {
+				t.Errorf("the repeated upload reads %q", got)
+			}
+			if m, ok := s.(*raidstorage.Mirror); ok {
+				for _, b := range m.Status().Backends {
+					if b.Counters.Faults > 0 {
+						t.Errorf("backend %s was blamed: %s", b.Name, b.Reason)
+					}
+				}
+			}
+		})
 	}
 }
 

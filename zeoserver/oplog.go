@@ -278,6 +278,10 @@ func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) 
 		}
 	}
 	path := l.blobs[blob]
+	if sums := l.blobSums[blob]; sums != nil { // a move would give a damaged file new sums
+		bytes := readers.WithSums(guardedFileAt{l.temp.disks, path}, sums)
+		return storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, &readers.Retained{Bytes: bytes})
+	}
 	// A client may have replaced a shared file.
 	if _, err := tempdir.Call(l.temp.disks, path, func() (any, error) { return nil, checkRegularFile(path) }, nil); err != nil {
 		return err

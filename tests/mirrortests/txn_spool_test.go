@@ -70,21 +70,26 @@ func TestSpoolErrorHurtsNoBackend(t *testing.T) {
 	})
 }
 
-// truncateUnlinked empties the open, unlinked file of the given size. This is the only way to break
-// a spool file, which exists only as a descriptor.
-func truncateUnlinked(t *testing.T, size int64) {
+// unlinkedFile returns the descriptor of the open, unlinked file of the given size. This is the only way to break
+// a spool file, which has no name.
+func unlinkedFile(t *testing.T, size int64) int {
 	t.Helper()
 	for fd := range 4096 {
 		var stat syscall.Stat_t
-		if syscall.Fstat(fd, &stat) != nil || stat.Nlink != 0 || stat.Size != size {
-			continue
+		if syscall.Fstat(fd, &stat) == nil && stat.Nlink == 0 && stat.Size == size {
+			return fd
 		}
-		if err := syscall.Ftruncate(fd, 0); err != nil {
-			t.Fatal(err)
-		}
-		return
 	}
 	t.Fatal("the spool file was not found")
+	return -1
+}
+
+// truncateUnlinked empties the result of unlinkedFile.
+func truncateUnlinked(t *testing.T, size int64) {
+	t.Helper()
+	if err := syscall.Ftruncate(unlinkedFile(t, size), 0); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // A blob that was truncated in the spool file is not committed, and no backend is blamed.
@@ -105,6 +110,31 @@ func TestSpooledBlobThatIsCutShortIsNotCommitted(t *testing.T) {
 		truncateUnlinked(t, size)
 		if _, err := txn.Vote(t.Context()); err == nil {
 			t.Error("a blob that was lost in the spool was accepted")
+		}
+		synctest.Wait()
+		w.WantInSync("b1", "b2")
+		w.MustCommit(m, 1, "y")
+	})
+}
+
+func TestSpooledBlobThatDecaysIsNotCommitted(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		const size = 1_234_577
+		w.Config.TempDir = t.TempDir()
+		m := w.Start()
+		txn, err := m.Begin(t.Context(), raidstorage.Meta{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		blob := strings.NewReader(strings.Repeat("x", size))
+		if err := raidstorage.StoreBlob(t.Context(), txn, 2, 0, []byte("r"), blob); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := syscall.Pwrite(unlinkedFile(t, size), []byte("y"), 0); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Vote(t.Context()); err == nil {
+			t.Error("a blob that has changed in the spool was accepted")
 		}
 		synctest.Wait()
 		w.WantInSync("b1", "b2")

@@ -47,19 +47,23 @@ func wantNoTemps(t *testing.T, s *Store) {
 }
 
 // Damage to the upload's file must not get valid sums on any backend.
-func TestTakenBlobKeepsTheSumsOfItsArrival(t *testing.T) {
+func TestLinkedBlobKeepsTheSumsOfItsArrival(t *testing.T) {
 	var want sums
 	want.add([]byte("good"))
-	for name, linked := range map[string]bool{"linked": true, "copied": false} {
-		s, blob := openStore(t, t.TempDir()), summedUpload(t, "good", "gXod")
-		if !linked {
-			blob.Path = ""
-		}
-		finish(t, s, stageTaken(t, s, takeBlob(t, s, blob)), one, false)
-		if got := s.dir.table.get(one); !want.equal(got) {
-			t.Errorf("%s: the sums are %v, want %v", name, got, want)
-		}
+	s := openStore(t, t.TempDir())
+	finish(t, s, stageTaken(t, s, takeBlob(t, s, summedUpload(t, "good", "gXod"))), one, false)
+	if got := s.dir.table.get(one); !want.equal(got) {
+		t.Errorf("the sums are %v, want %v", got, want)
 	}
+}
+
+func TestUploadWhoseFileHasChangedIsNotCopied(t *testing.T) {
+	s, blob := openStore(t, t.TempDir()), summedUpload(t, "good", "gXod")
+	blob.Path = ""
+	if _, err := s.Take(t.Context(), []storage.NewBlob{blob}); !readers.IsLocal(err) {
+		t.Errorf("got %v, want an error of the temporary file", err)
+	}
+	wantNoTemps(t, s)
 }
 
 func TestUploadWhoseFileWasCutIsNotTaken(t *testing.T) {

@@ -28,13 +28,20 @@ func (s *Sums) Add(b []byte) {
 	}
 }
 
+// Write is Add for an [io.Writer].
+func (s *Sums) Write(b []byte) (int, error) {
+	s.Add(b)
+	return len(b), nil
+}
+
 // summed holds the contents of a blob, and the sums that they had on arrival.
 type summed struct {
 	io.ReaderAt
 	sums *Sums
 }
 
-// WithSums returns a reader of the blob in r, from which [SumsOf] recovers sums. A storage then need not compute them.
+// WithSums returns a reader of the blob in r, from which [SumsOf] recovers sums. [Spooled] checks them, and a
+// storage that links the file need not read it.
 func WithSums(r io.ReaderAt, sums *Sums) *io.SectionReader {
 	return io.NewSectionReader(summed{r, sums}, 0, sums.Size)
 }

@@ -3,7 +3,9 @@ package gateway_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -35,13 +37,42 @@ func TestAFailoverWhileAClientResolvesAConflictFailsNothing(t *testing.T) {
 	s.wantData(c, 1, "resolved")
 }
 
-func TestAStandbyReportsThatItCannotBufferABlob(t *testing.T) {
+// stageUpload begins a transaction with one blob.
+func (c *client) stageUpload(oid storage.OID, blob string) {
+	c.stage("", 1, 0, "plain")
+	c.write(zeowire.AsyncCall(zeowire.StoreBlobStart))
+	c.write(zeowire.AsyncCall(zeowire.StoreBlobChunk, zeowire.Bytes([]byte(blob))))
+	c.write(zeowire.AsyncCall(zeowire.StoreBlobEnd, zeowire.OID(oid), zeowire.TID(0), zeowire.Bytes([]byte("record")), zeowire.Int(1)))
+}
+
+func TestAStandbyForwardsAnUploadWithoutASecondTemporaryFile(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, func(cfg *gateway.Config) { cfg.Client.TempDir = filepath.Join(t.TempDir(), "missing") })
 	c := s.client(s.hosts[1])
-	c.stage("", 1, 0, "plain")
-	c.write(zeowire.AsyncCall(zeowire.StoreBlobStart))
-	c.write(zeowire.AsyncCall(zeowire.StoreBlobEnd, zeowire.OID(2), zeowire.TID(0), zeowire.Bytes([]byte("blob")), zeowire.Int(1)))
+	c.stageUpload(2, "good")
+	s.check(c.vote())
+	tid, err := c.finish()
+	s.check(err)
+	blob, err := s.mirror().OpenBlob(t.Context(), 2, tid)
+	s.check(err)
+	defer blob.Close()
+	if got, err := io.ReadAll(blob); err != nil || string(got) != "good" {
+		t.Errorf("the blob reads %q: %v", got, err)
+	}
+}
+
+// The leader would compute valid sums for the damaged bytes.
+func TestAStandbyForwardsNoUploadThatHasDecayed(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	standby := s.hosts[1]
+	c := s.client(standby)
+	c.stageUpload(2, "good")
+	s.check(c.sync())
+	uploads, _ := filepath.Glob(filepath.Join(standby.config.ZEO.TempDir, "zeoserver-blob-*"))
+	if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"), 0o600) != nil {
+		t.Fatalf("cannot damage the upload among %q", uploads)
+	}
 	if err := c.vote(); err == nil || !strings.Contains(err.Error(), "temporary file") {
 		t.Fatalf("the vote returned %v", err)
 	}
