@@ -167,8 +167,13 @@ func (d *directory) isLawn() bool { return d.layout == blobdir.Lawn }
 
 // readID returns the directory's id, or "" if it has none.
 func (d *directory) readID() (string, error) {
-	b, err := os.ReadFile(filepath.Join(d.path, blobIDFile))
-	return string(bytes.TrimSpace(b)), ignoreMissing(err)
+	f, err := osfile.OpenRegular(filepath.Join(d.path, blobIDFile), os.O_RDONLY, 0) // each health check reads it
+	if err != nil {
+		return "", ignoreMissing(err)
+	}
+	defer f.Close() // only read
+	b, err := io.ReadAll(f)
+	return string(bytes.TrimSpace(b)), err
 }
 
 // isPresent reports whether the path still refers to this directory. Its file system may have been

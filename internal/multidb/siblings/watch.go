@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
@@ -86,7 +87,7 @@ func (w *watcher) run(ctx context.Context) {
 		r.thorough, r.slice = thorough, watchSlice
 		began := time.Now()
 		w.play(ctx, r)
-		pause = max(watchPause, idleFactor*time.Since(began))
+		pause = max(backoff.UntilTick(watchPause), idleFactor*time.Since(began))
 		if save {
 			for _, m := range r.members {
 				r.saveSurveys(ctx, m)

@@ -99,7 +99,7 @@ func (m Mirror) StartCopier(mirror *raidstorage.Mirror, logger *slog.Logger) io.
 	read := func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, statekinds.Referrers) }
 	s := &standaloneCopier{update: func(ctx context.Context) { copier.update(ctx, m, read) }}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
-		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, referrersInterval) {
+		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(referrersInterval)) {
 			s.update(ctx)
 		}
 	})

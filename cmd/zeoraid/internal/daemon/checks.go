@@ -30,7 +30,7 @@ import (
 )
 
 const (
-	// checkInterval is the pause between rounds, and recheckInterval the pause after one with findings.
+	// checkInterval is the longest pause between rounds, and recheckInterval the pause after one with findings.
 	checkInterval, recheckInterval = 2 * time.Second, time.Second
 	// checkTimeout outlasts the timeouts of single checks, which can name the disk that hangs.
 	checkTimeout = 20 * time.Second
@@ -114,7 +114,7 @@ func (d *daemon) repeatChecks(ctx context.Context, prepare func() (round func() 
 			}
 		}
 		d.checked.Store(&result)
-		pause = checkInterval
+		pause = backoff.UntilTick(checkInterval)
 		if len(previous) > 0 {
 			pause = recheckInterval
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
@@ -252,14 +253,13 @@ func (d *daemon) ignoreTimeout(message string, err error) error {
 	return err
 }
 
-// poll calls f now and then at every interval, until ctx is done.
+// poll calls f now and then at every interval, until ctx is done. All polls wake the process together.
 func poll(ctx context.Context, interval time.Duration, f func()) {
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
 	for ctx.Err() == nil {
+		next := time.After(backoff.UntilTick(interval))
 		f()
 		select {
-		case <-ticker.C:
+		case <-next:
 		case <-ctx.Done():
 		}
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 )
 
-// outlineOf returns only Condition, Blocked and Backends of the status of m, which is cheap enough for a poll.
+// outlineOf returns only Condition, Blocked, and each backend's Name, State and Reason, which is cheap enough for a poll.
 func outlineOf(m *raidstorage.Mirror) raidstorage.Status {
 	return health.Of(m).(interface{ Outline() raidstorage.Status }).Outline()
 }
