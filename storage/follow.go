@@ -29,8 +29,9 @@ const (
 // the log lacks is taken for that of a transaction that was rolled back. To start at a time, use [FollowSince].
 //
 // The feed reads the log, so a slow consumer neither loses transactions nor delays commits. A consumer
-// that has caught up wakes at the commit, if s is or wraps a mirror, a file or a ZEO client. It then asks s only every
-// five seconds, to notice a server that hangs. Other storages, including a file that is open read-only, are polled every 100 ms.
+// that has caught up receives a commit after a millisecond, if s is or wraps a mirror, a file or a ZEO client. Without
+// commits, it asks s only every five seconds, to notice a server that hangs. Other storages, including a file that is
+// open read-only, are polled every 100 ms.
 //
 // The feed ends only with an error, such as that of ctx. To resume, even in another process, pass
 // the last tid that was handled. Three errors are permanent, and the first two may also come from a
@@ -124,6 +125,8 @@ func (f *feed) wait(ctx context.Context, delays *backoff.Backoff) error {
 	defer timer.Stop()
 	select {
 	case <-f.idle.Changed:
+		// Feeds that read each commit of a busy writer at once would take its processor, and never get a batch.
+		return backoff.Sleep(ctx, minFollowDelay)
 	case <-timer.C:
 	case <-ctx.Done():
 	}

@@ -13,6 +13,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
+// batchDelay is how long a woken feed waits for further commits.
+const batchDelay = time.Millisecond
+
 // polledStorage counts the calls of LastTID, and hides the transactions after limit, unless that is 0.
 type polledStorage struct {
 	storage.Forwarder
@@ -52,14 +55,14 @@ func checkWaking(t *testing.T, s storage.Storage) {
 		synctest.Wait()
 		storagetest.Commit(t, s, objects{1: "after"})
 		committed := time.Now()
-		if err := <-feed; err != nil || time.Since(committed) != 0 {
+		if err := <-feed; err != nil || time.Since(committed) != batchDelay {
 			t.Errorf("the feed returned %v after %v", err, time.Since(committed))
 		}
 	}
 	synctest.Wait()
 	check(t, s.Close())
 	closed := time.Now()
-	if err := <-feed; !errors.Is(err, storage.ErrClosed) || time.Since(closed) != 0 {
+	if err := <-feed; !errors.Is(err, storage.ErrClosed) || time.Since(closed) != batchDelay {
 		t.Errorf("the feed ended with %v, %v after Close", err, time.Since(closed))
 	}
 }
@@ -74,6 +77,30 @@ func TestFeedOfAClientWakesAtTheCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { checkWaking(t, clientInBubble(t, new(atomic.Int64))) })
 }
 
+func TestFeedTakesTheCommitsOfABusyWriterInBatches(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const commits, pause = 100, 100 * time.Microsecond
+		s := file(t).user
+		polled := &polledStorage{Forwarder: storage.Forwarder{Inner: s}}
+		feed := followInBackground(t, polled, 0)
+		go func() {
+			for range commits {
+				time.Sleep(pause) // simulated
+				storagetest.Commit(t, s, objects{1: "data"})
+			}
+		}()
+		start := time.Now()
+		for range commits {
+			check(t, <-feed)
+		}
+		if n, took := polled.polls.Load(), time.Since(start); n > 12 || took > commits*pause+batchDelay {
+			t.Errorf("the feed has polled %d times in %v", n, took)
+		}
+		synctest.Wait()
+	})
+}
+
 func TestFeedNoticesATruncationAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -83,7 +110,7 @@ func TestFeedNoticesATruncationAtOnce(t *testing.T) {
 		synctest.Wait()
 		db.restore(kept)
 		restored := time.Now()
-		if err := <-feed; !isRolledBack(err) || time.Since(restored) != 0 {
+		if err := <-feed; !isRolledBack(err) || time.Since(restored) != batchDelay {
 			t.Errorf("the feed ended with %v after %v", err, time.Since(restored))
 		}
 	})
