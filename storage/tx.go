@@ -53,6 +53,12 @@ type object struct {
 	guessed  bool // it was not loaded, and serial 0 is only a guess; see guessAfter
 	deleted  bool // Delete has been called, so the blob in the snapshot is not kept
 	zodbBlob bool // the record in the snapshot is that of a ZODB blob
+	blobLike bool // it resembles one, so no filter may rule out its blob
+}
+
+// loaded returns the unchanged object oid, whose revision in the snapshot is rev.
+func loaded(oid OID, rev Revision) object {
+	return object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data), blobLike: resemblesBlob(rev.Data)}
 }
 
 // View runs fn once, in a read-only transaction, and returns its error. The transaction sees every
@@ -303,7 +309,7 @@ func (tx *Tx) known(oid OID) *object {
 	o := tx.find(oid)
 	if o == nil {
 		rev := tx.load(tx.ctx, oid)
-		return cmp.Or(tx.find(oid), &object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)}) // a view keeps no objects
+		return cmp.Or(tx.find(oid), new(loaded(oid, rev))) // a view keeps no objects
 	}
 	if o.guessed && tx.err == nil {
 		tx.err = tx.replaceGuess(o)
@@ -314,7 +320,8 @@ func (tx *Tx) known(oid OID) *object {
 func (tx *Tx) replaceGuess(o *object) error {
 	rev, err := tx.revision(tx.ctx, o.oid)
 	if err == nil {
-		o.serial, o.zodbBlob, o.guessed = rev.Serial, isZODBBlob(rev.Data), false
+		o.serial, o.guessed = rev.Serial, false
+		o.zodbBlob, o.blobLike = isZODBBlob(rev.Data), resemblesBlob(rev.Data)
 	}
 	return err
 }
@@ -325,7 +332,7 @@ func (tx *Tx) load(ctx context.Context, oid OID) (rev Revision) {
 		rev, tx.err = tx.revision(ctx, oid)
 	}
 	if tx.err == nil && tx.index != nil && tx.find(oid) == nil {
-		tx.add(object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)})
+		tx.add(loaded(oid, rev))
 	}
 	return rev
 }

@@ -114,6 +114,12 @@ func isZODBBlob(data []byte) bool {
 	return bytes.Contains(data[:min(len(data), 24)], []byte("cZODB.blob\nBlob\n"))
 }
 
+// resemblesBlob reports whether data may be the record of a ZODB blob, in any pickle protocol, or transformed by a Python
+// wrapper, which prefixes a dot. A mirror asks its backups for the blobs of no other records (rule E9).
+func resemblesBlob(data []byte) bool {
+	return bytes.HasPrefix(data, []byte(".")) || bytes.Contains(data[:min(len(data), 128)], []byte("ZODB.blob"))
+}
+
 // maxOpenBlobs is the number of objects whose blobs a commit looks for at a time.
 const maxOpenBlobs = 32
 
@@ -150,7 +156,7 @@ func (tx *Tx) openKeptBlobs(objects []object, filter txlink.BlobFilter) ([]io.Re
 		return nil, nil
 	}
 	replaced = slices.DeleteFunc(replaced, func(i int) bool {
-		return !objects[i].zodbBlob && !filter.MayHave(tx.ctx, uint64(objects[i].oid))
+		return !objects[i].blobLike && !filter.MayHave(tx.ctx, uint64(objects[i].oid))
 	})
 	if len(replaced) == 0 {
 		return nil, nil

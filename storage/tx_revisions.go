@@ -25,7 +25,7 @@ func (tx *Tx) Stat(oid OID) (ObjectInfo, error) {
 	}
 	o := tx.find(oid)
 	if o == nil { // a view keeps no objects
-		o = &object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)}
+		o = new(loaded(oid, rev))
 	}
 	info := ObjectInfo{TID: rev.Serial, Size: int64(len(rev.Data))}
 	if info.BlobSize, tx.err = tx.blobSize(o); tx.err != nil {

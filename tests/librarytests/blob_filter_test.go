@@ -69,8 +69,15 @@ func (identityCodec) Decode(encoded []byte) ([]byte, error) { return encoded, ni
 
 func TestPutAndRewindReadEachObjectOnce(t *testing.T) {
 	t.Parallel()
-	for name, codec := range map[string]raidstorage.Codec{"files": nil, "codec": identityCodec{}} {
-		m, e := localMirror(t, t.TempDir(), codec)
+	for name, c := range map[string]struct {
+		codec   raidstorage.Codec
+		backups []raidstorage.Archive
+	}{
+		"files":  {},
+		"codec":  {codec: identityCodec{}},
+		"backup": {backups: []raidstorage.Archive{{Name: "backup", Blobs: new(oneBlob).list}}},
+	} {
+		m, e := localMirror(t, t.TempDir(), c.codec, c.backups...)
 		e.putBlob(manyObjects+1, otherPickle, "a neighbor's blob")
 		to := e.commit(manyWith("old"))
 		if reads := readsDuring(m, func() { e.commit(manyWith("new")) }); reads > manyObjects*11/10 {
@@ -151,29 +158,49 @@ func (b *oneBlob) OpenBlob(_ context.Context, oid storage.OID, tid storage.TID) 
 
 func TestLargeChangesKeepABlobThatOnlyABackupHas(t *testing.T) {
 	t.Parallel()
-	const encrypted = ".e hides the class"
-	for _, isRewind := range []bool{false, true} {
-		dir, backup := t.TempDir(), &oneBlob{oid: 700}
-		m, e := localMirror(t, dir, nil, raidstorage.Archive{Name: "backup", Blobs: backup.list})
-		e.commit(manyWith("old"))
-		tid := e.putBlob(backup.oid, encrypted, "archived")
-		backup.tid.Store(uint64(tid))
-		if isRewind {
-			e.commit(objects{backup.oid: ""}) // no later revision has a blob
-			e.commit(manyWith("new"))
-		}
-		for _, name := range []string{"one", "two"} {
-			check(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
-		}
-		if isRewind {
-			tid = e.rewind(tid).TID
-		} else {
-			tid = e.commit(manyWith("new"))
-		}
-		if blob, err := e.blobAt(m, backup.oid, tid); blob != "archived" {
-			t.Errorf("rewind: %v; the blob is %q, %v", isRewind, blob, err)
+	for name, record := range map[string]string{
+		"usual":      blobPickle,
+		"encrypted":  ".e hides the class",
+		"protocol 4": "\x80\x04\x8c\x09ZODB.blob\x8c\x04Blob\x93.\x80\x04N.",
+	} {
+		for _, change := range []string{"put", "bulk load", "rewind"} {
+			t.Run(name+"/"+change, func(t *testing.T) { checkBlobOfBackupIsKept(t, record, change) })
 		}
 	}
+}
+
+func checkBlobOfBackupIsKept(t *testing.T, record, change string) {
+	dir, backup := t.TempDir(), &oneBlob{oid: 700}
+	m, e := localMirror(t, dir, nil, raidstorage.Archive{Name: "backup", Blobs: backup.list})
+	if change != "bulk load" { // there, Put guesses that the object with the blob is new as well
+		e.commit(manyWith("old"))
+	}
+	tid := e.putBlob(backup.oid, record, "archived")
+	backup.tid.Store(uint64(tid))
+	if change == "rewind" {
+		e.commit(objects{backup.oid: ""}) // no later revision has a blob
+		e.commit(manyWith("new"))
+	}
+	for _, name := range []string{"one", "two"} {
+		check(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
+	}
+	if change == "rewind" {
+		tid = e.rewind(tid).TID
+	} else {
+		tid = must(storage.Transact(e.ctx, m, storage.Meta{}, putInOrder))(t)
+	}
+	if blob, err := e.blobAt(m, backup.oid, tid); blob != "archived" {
+		t.Errorf("the blob is %q, %v", blob, err)
+	}
+}
+
+func putInOrder(tx *storage.Tx) error {
+	for oid := range storage.OID(manyObjects) {
+		if err := tx.Put(oid+1, []byte("new")); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // ownBlobs is a wrapper that has a blob for every revision, of which the storage below knows nothing.
