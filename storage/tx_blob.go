@@ -99,12 +99,16 @@ func (tx *Tx) blobLoader(op string) BlobLoader {
 	}
 	loader, err := Can[BlobLoader](tx.s)
 	if err != nil {
-		tx.err = fmt.Errorf("%s blob: %s: %w", op, noBlobs, err)
+		tx.err = fmt.Errorf("%s blob: %w", op, tx.explainNoBlobs(err))
 	}
 	return loader
 }
 
-const noBlobs = "the storage, or one of its backends, has no blob directory"
+// explainNoBlobs rewords the error of a storage that is no [BlobLoader], because users know the setting, not the interface.
+func (tx *Tx) explainNoBlobs(err error) error {
+	return &rewordedError{fmt.Sprintf(
+		"storage %s, or one of its backends, has no blob directory; set filestorage.Options.BlobDir, or blob-dir on a server", tx.s.Name()), err}
+}
 
 // openBlob returns a reader of the new blob, which fails if that is too short.
 func (o *object) openBlob() io.Reader { return &readers.Spooled{Bytes: o.blob} }
@@ -150,7 +154,7 @@ func (tx *Tx) openKeptBlobs(objects []object, filter txlink.BlobFilter) ([]io.Re
 				return nil, fmt.Errorf("look for the blob of object %v: %w", o.oid, listErr)
 			}
 			if listed || o.zodbBlob {
-				return nil, fmt.Errorf("cannot keep the blob of object %v: %s: %w", o.oid, noBlobs, err)
+				return nil, fmt.Errorf("cannot keep the blob of object %v: %w", o.oid, tx.explainNoBlobs(err))
 			}
 		}
 		return nil, nil

@@ -151,7 +151,7 @@ func TestBlobsOutOfReachFailTheTransaction(t *testing.T) {
 		"Put":      put,
 	} {
 		_, err := storage.Transact(t.Context(), bare{storage.Forwarder{Inner: db}}, storage.Meta{}, fn)
-		if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "no blob directory") {
+		if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "no blob directory; set filestorage.Options.BlobDir") {
 			t.Errorf("after %s on a storage without blobs, Transact returned %v", name, err)
 		}
 	}
