@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
@@ -84,7 +85,7 @@ func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if err := checkMeta(meta); err != nil {
+	if err := argcheck.Meta(&meta); err != nil {
 		return nil, err
 	}
 	if meta.Status == 0 {
@@ -95,17 +96,6 @@ func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 	t.log.cfg, t.log.limit = &m.cfg, m.cfg.SpoolBytes
 	t.log.users.Store(1)
 	return t, nil
-}
-
-// checkMeta returns an [*InvalidError] for metadata that no storage could keep.
-func checkMeta(m Meta) error {
-	if len(m.User) > MaxMetaBytes || len(m.Description) > MaxMetaBytes || len(m.Extension) > MaxMetaBytes {
-		return &InvalidError{Op: "begin", Reason: "user, description or extension is too long"}
-	}
-	if m.Status != 0 && m.Status != StatusNormal && m.Status != StatusPacked {
-		return &InvalidError{Op: "begin", Reason: "unknown transaction status"}
-	}
-	return CheckGivenTID(m.TID)
 }
 
 // staging returns an error unless the transaction can accept more operations.

@@ -3,7 +3,6 @@ package filestorage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -16,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -92,10 +92,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 		meta.Status = storage.StatusNormal
 	}
 	meta.Extension = checksum.Strip(meta.Extension) // Python copies the checksum footer with the extension
-	if reason := invalidMeta(&meta); reason != "" {
-		return nil, &storage.InvalidError{Op: "begin", Reason: reason}
-	}
-	if err := storage.CheckGivenTID(meta.TID); err != nil {
+	if err := argcheck.Meta(&meta); err != nil {
 		return nil, err
 	}
 	if meta.StepsBack {
@@ -129,20 +126,6 @@ func (s *Storage) checkBegin(deferred bool) error {
 	}
 	defer s.mu.RUnlock()
 	return s.writableLocked()
-}
-
-func invalidMeta(meta *storage.Meta) string {
-	switch {
-	case len(meta.User) > storage.MaxMetaBytes:
-		return "the user name is too long"
-	case len(meta.Description) > storage.MaxMetaBytes:
-		return "the description is too long"
-	case len(meta.Extension) > storage.MaxMetaBytes:
-		return "the extension is too long"
-	case meta.Status != storage.StatusNormal && meta.Status != storage.StatusPacked:
-		return fmt.Sprintf("unknown status %q", byte(meta.Status))
-	}
-	return ""
 }
 
 // Store implements storage.Txn.

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -64,8 +65,11 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if h.closed.Load() {
 		return nil, storage.ErrClosed
 	}
-	if err := validate(&meta); err != nil {
+	if err := argcheck.Meta(&meta); err != nil {
 		return nil, err
+	}
+	if meta.Status == 0 {
+		meta.Status = storage.StatusNormal
 	}
 	t := &txn{h: h}
 	t.Meta = meta
@@ -80,30 +84,6 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	}
 	t.records = t.first[:0]
 	return t, nil
-}
-
-// validate checks meta and sets the default status.
-func validate(meta *storage.Meta) error {
-	reason := ""
-	switch {
-	case len(meta.User) > storage.MaxMetaBytes:
-		reason = fmt.Sprintf("user is too long (%d bytes)", len(meta.User))
-	case len(meta.Description) > storage.MaxMetaBytes:
-		reason = fmt.Sprintf("description is too long (%d bytes)", len(meta.Description))
-	case len(meta.Extension) > storage.MaxMetaBytes:
-		reason = fmt.Sprintf("extension is too long (%d bytes)", len(meta.Extension))
-	}
-	switch meta.Status {
-	case 0:
-		meta.Status = storage.StatusNormal
-	case storage.StatusNormal, storage.StatusPacked:
-	default:
-		reason = fmt.Sprintf("unknown status %q", byte(meta.Status))
-	}
-	if reason != "" {
-		return &storage.InvalidError{Op: "begin", Reason: reason}
-	}
-	return storage.CheckGivenTID(meta.TID)
 }
 
 // usable returns an error if changes can no longer be staged.

@@ -106,11 +106,14 @@ func (e *ReadConflictError) Error() string {
 // UndoError reports that a transaction cannot be undone.
 type UndoError struct {
 	TID    TID
-	OID    OID // the object that prevents the undo, if any
+	OID    OID // the object that prevents the undo; 0 is either the root object or none
 	Reason string
 }
 
 func (e *UndoError) Error() string {
+	if e.OID == 0 {
+		return fmt.Sprintf("transaction %v cannot be undone: %s", e.TID, e.Reason)
+	}
 	return fmt.Sprintf("transaction %v cannot be undone: %s (object %v)", e.TID, e.Reason, e.OID)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -32,7 +33,7 @@ func (t tapped) Done() <-chan struct{} { return t.c.done }
 func (t tapped) Err() error            { return t.c.failure() }
 
 func (t tapped) Begin(_ context.Context, meta storage.Meta, origin gatewayproto.Origin) (gatewayproto.LeaderTxn, error) {
-	if err := checkMeta(meta); err != nil {
+	if err := argcheck.Meta(&meta); err != nil {
 		return nil, err
 	}
 	if t.c.readOnly {

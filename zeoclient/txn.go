@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -113,7 +114,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if s.ReadOnly() {
 		return nil, &storage.ReadOnlyError{Storage: s.opts.Name}
 	}
-	if err := checkMeta(meta); err != nil {
+	if err := argcheck.Meta(&meta); err != nil {
 		return nil, err
 	}
 	if meta.TID != 0 && !s.capabilities().restore {
@@ -138,19 +139,6 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 		return blobTxn{t, t}, nil
 	}
 	return plainTxn{t}, nil
-}
-
-func checkMeta(meta storage.Meta) error {
-	for name, field := range map[string][]byte{"user": meta.User, "description": meta.Description, "extension": meta.Extension} {
-		if len(field) > storage.MaxMetaBytes {
-			return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("%s is too long (%d bytes)", name, len(field))}
-		}
-	}
-	switch meta.Status {
-	case 0, storage.StatusNormal, storage.StatusPacked:
-		return storage.CheckGivenTID(meta.TID)
-	}
-	return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("unknown status %q", byte(meta.Status))}
 }
 
 // checkOpen returns an error unless a change can be staged.

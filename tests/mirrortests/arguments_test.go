@@ -54,6 +54,27 @@ func TestHistoryWithoutALimitIsRefused(t *testing.T) {
 	})
 }
 
+func TestLongDescriptionIsRefusedWithItsLimit(t *testing.T) {
+	t.Parallel()
+	onEveryStorage(t, func(t *testing.T, s storage.Storage) {
+		_, err := s.Begin(t.Context(), storage.Meta{Description: make([]byte, 70000)})
+		if err == nil || !strings.Contains(err.Error(), "description of 70000 bytes is too long: at most 65535") {
+			t.Errorf("Begin returned %v", err)
+		}
+	})
+}
+
+func TestUndoOfAnUnknownTransactionNamesNoObject(t *testing.T) {
+	t.Parallel()
+	onEveryStorage(t, func(t *testing.T, s storage.Storage) {
+		tid := storagetest.Commit(t, s, map[storage.OID]string{0: storagetest.Pickled("root")})
+		_, err := storage.Revert(t.Context(), s, storage.Meta{}, tid-1)
+		if text := mirrorfixture.WantErr[*storage.UndoError](t, "Revert", err).Error(); strings.Contains(text, "object") {
+			t.Errorf("Revert returned %v", err)
+		}
+	})
+}
+
 func TestViewAtThePresentTimeNamesView(t *testing.T) {
 	t.Parallel()
 	err := storage.ViewAt(t.Context(), memstorage.New("memory"), storage.TIDFromTime(time.Now()), nil)

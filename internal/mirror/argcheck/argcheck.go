@@ -1,15 +1,42 @@
-// Package argcheck refuses the arguments with which a call of a storage would succeed and do nothing.
-// A caller that passes them has forgotten a field, or has taken 0 for "no limit".
+// Package argcheck has the checks of arguments that all storages share. With some arguments, a call would succeed and
+// do nothing. A caller that passes those has forgotten a field, or has taken 0 for "no limit".
 //
 // Its tests are in tests/mirrortests/arguments_test.go.
 package argcheck
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// Meta returns a [*storage.InvalidError] for metadata that no storage could keep.
+func Meta(meta *storage.Meta) error {
+	return cmp.Or(
+		length("user", meta.User),
+		length("description", meta.Description),
+		length("extension", meta.Extension),
+		status(meta.Status),
+		storage.CheckGivenTID(meta.TID),
+	)
+}
+
+func length(name string, field []byte) error {
+	if len(field) <= storage.MaxMetaBytes {
+		return nil
+	}
+	reason := fmt.Sprintf("%s of %d bytes is too long: at most %d are allowed", name, len(field), storage.MaxMetaBytes)
+	return &storage.InvalidError{Op: "begin", Reason: reason}
+}
+
+func status(s storage.TxnStatus) error {
+	if s == 0 || s == storage.StatusNormal || s == storage.StatusPacked {
+		return nil
+	}
+	return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("unknown status %q", byte(s))}
+}
 
 // HistoryLimit returns a [*storage.InvalidError] unless limit is positive.
 func HistoryLimit(limit int) error {
