@@ -68,7 +68,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
 	remedy := "To continue without it"
 	if slices.ContainsFunc(m.backends, (*backend).hasMoved) {
-		e.Hint = "Check the path or address of each backend."
+		e.Hint = "Check the path or address of each backend: another spelling, such as an absolute path, counts as a move."
 		remedy = "If you have moved its files"
 	}
 	if slices.ContainsFunc(m.backends, func(b *backend) bool { return b.namedInSync() && b.isMismatched() }) {

@@ -46,5 +46,7 @@ func AwaitBackup(ctx context.Context, archived func() (storage.TID, error), need
 // because a ZEO client can be sent no separate hint. It gives no command, which would lack the server and
 // the pack time.
 func BackupRefusal(cause error) error {
-	return &storage.UnavailableError{Err: fmt.Errorf("%w: %w; repair the backup, or repeat the pack through the admin API with -ignore-backup", health.ErrPackNeedsBackup, cause)}
+	const remedy = "pack again when the backup has caught up; " +
+		"to lose the history that it lacks instead, pack through the admin API with -ignore-backup, or set PackOptions.IgnoreBackup in Go"
+	return &storage.UnavailableError{Err: fmt.Errorf("%w: %w; %s", health.ErrPackNeedsBackup, cause, remedy)}
 }
