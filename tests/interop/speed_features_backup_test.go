@@ -6,16 +6,36 @@ import (
 	"errors"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/backup"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/metrics"
 )
 
-// embeddedBackupFeatures have the peer and the databases of the rows of Transact, so the difference is the cost of a backup.
+// embeddedBackupFeatures are what a program adds to its mirror. The backup has the peer and the databases of the rows of
+// Transact, so the difference is its cost.
 func embeddedBackupFeatures() []feature {
 	file := peer{"`FileStorage`", wholeWork("commit", "file:$copy")}
-	return []feature{{"`Transact` with `backup.Open`", transactWithBackup, file, []sized{{tinyTransactions, 1000}, {hugeTransaction, 20000}}}}
+	return []feature{
+		{"`Transact` with `backup.Open`", transactWithBackup, file, []sized{{tinyTransactions, 1000}, {hugeTransaction, 20000}}},
+		{"1,000 scrapes of `metrics.NewCollector`", scrapeMetrics, peer{}, []sized{{tinyTransactions, 20000}}},
+	}
+}
+
+func scrapeMetrics(r *trial) time.Duration {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(metrics.NewCollector(r.openMirror(nil), nil))
+	return r.timed(func() error {
+		for range 1000 {
+			if _, err := registry.Gather(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // transactWithBackup times the commits of the layout to an empty mirror, and its Close, which completes the backup.
