@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -172,9 +173,11 @@ func TestLargeChangesKeepABlobThatOnlyABackupHas(t *testing.T) {
 func checkBlobOfBackupIsKept(t *testing.T, record, change string) {
 	dir, backup := t.TempDir(), &oneBlob{oid: 700}
 	m, e := localMirror(t, dir, nil, raidstorage.Archive{Name: "backup", Blobs: backup.list})
-	if change != "bulk load" { // there, Put guesses that the object with the blob is new as well
-		e.commit(manyWith("old"))
+	old := manyWith("old")
+	if change == "bulk load" { // after many new objects, Put guesses that the others are new as well
+		maps.DeleteFunc(old, func(oid storage.OID, _ string) bool { return oid <= 100 })
 	}
+	e.commit(old)
 	tid := e.putBlob(backup.oid, record, "archived")
 	backup.tid.Store(uint64(tid))
 	if change == "rewind" {
