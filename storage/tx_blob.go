@@ -99,12 +99,16 @@ func (tx *Tx) blobLoader(op string) BlobLoader {
 	}
 	loader, err := Can[BlobLoader](tx.s)
 	if err != nil {
-		tx.err = fmt.Errorf("%s blob: %s: %w", op, noBlobs, err)
+		tx.err = fmt.Errorf("%s blob: %w", op, tx.explainNoBlobs(err))
 	}
 	return loader
 }
 
-const noBlobs = "the storage, or one of its backends, has no blob directory"
+// explainNoBlobs rewords the error of a storage that is no [BlobLoader], because users know the setting, not the interface.
+func (tx *Tx) explainNoBlobs(err error) error {
+	return &rewordedError{fmt.Sprintf(
+		"storage %s, or one of its backends, has no blob directory; set filestorage.Options.BlobDir, or blob-dir on a server", tx.s.Name()), err}
+}
 
 // openBlob returns a reader of the new blob, which fails if that is too short.
 func (o *object) openBlob() io.Reader { return &readers.Spooled{Bytes: o.blob} }
@@ -112,6 +116,12 @@ func (o *object) openBlob() io.Reader { return &readers.Spooled{Bytes: o.blob} }
 // isZODBBlob reports whether data starts with the class pickle that ZODB writes for a blob.
 func isZODBBlob(data []byte) bool {
 	return bytes.Contains(data[:min(len(data), 24)], []byte("cZODB.blob\nBlob\n"))
+}
+
+// resemblesBlob reports whether data may be the record of a ZODB blob, in any pickle protocol, or transformed by a Python
+// wrapper, which prefixes a dot. A mirror asks its backups for the blobs of no other records (rule E9).
+func resemblesBlob(data []byte) bool {
+	return bytes.HasPrefix(data, []byte(".")) || bytes.Contains(data[:min(len(data), 128)], []byte("ZODB.blob"))
 }
 
 // maxOpenBlobs is the number of objects whose blobs a commit looks for at a time.
@@ -144,13 +154,13 @@ func (tx *Tx) openKeptBlobs(objects []object, filter txlink.BlobFilter) ([]io.Re
 				return nil, fmt.Errorf("look for the blob of object %v: %w", o.oid, listErr)
 			}
 			if listed || o.zodbBlob {
-				return nil, fmt.Errorf("cannot keep the blob of object %v: %s: %w", o.oid, noBlobs, err)
+				return nil, fmt.Errorf("cannot keep the blob of object %v: %w", o.oid, tx.explainNoBlobs(err))
 			}
 		}
 		return nil, nil
 	}
 	replaced = slices.DeleteFunc(replaced, func(i int) bool {
-		return !objects[i].zodbBlob && !filter.MayHave(tx.ctx, uint64(objects[i].oid))
+		return !objects[i].blobLike && !filter.MayHave(tx.ctx, uint64(objects[i].oid))
 	})
 	if len(replaced) == 0 {
 		return nil, nil
