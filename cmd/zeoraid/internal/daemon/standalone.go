@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -67,7 +68,11 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 		}
 	})()
 	stopStartupAdmin := d.serveStartup(ctx)
-	defer stopStartupAdmin()
+	defer func() {
+		if l := stopStartupAdmin(); l != nil {
+			l.Close() // unless the start has failed, the admin API has closed it, and reported any error
+		}
+	}()
 	started := d.systemd.extendStartup()
 	opened, err := d.openStandalone(ctx)
 	started()
@@ -85,11 +90,11 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	s.checks = newCheckWarnings(opened)
 	s.noteMirrors(ctx)
 	defer func() { err = errors.Join(err, s.close()) }()
+	startupListener := stopStartupAdmin()
 	if s.listeners, err = d.Started.Server.Listen(ctx); err != nil {
 		return err
 	}
-	stopStartupAdmin()
-	if s.api, s.adminListener, err = s.standaloneAdmin(ctx); err != nil {
+	if s.api, s.adminListener, err = s.standaloneAdmin(ctx, startupListener); err != nil {
 		return errors.Join(err, closeListeners(s.listeners))
 	}
 	return s.serve(ctx)
@@ -171,8 +176,8 @@ func (d *daemon) checkAddressesFree(ctx context.Context) error {
 	return opening.Private[*config.Opened]().CheckAddresses(ctx, d.Started.Server)
 }
 
-// standaloneAdmin creates the admin API and its listener. Both are nil if the API is disabled.
-func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l net.Listener, err error) {
+// standaloneAdmin creates the admin API and its listener, unless the start has opened one. Both are nil if the API is disabled.
+func (s *standalone) standaloneAdmin(ctx context.Context, open *sharedListener) (api *admin.Server, l net.Listener, err error) {
 	if s.Started.Admin.Address == nil {
 		return nil, nil, nil
 	}
@@ -185,6 +190,10 @@ func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l 
 	}
 	if api, err = s.newAdminServer(cfg); err != nil {
 		return nil, nil, err
+	}
+	if open != nil {
+		cmdline.SetAdmin(s.logger, hintAddress(*s.Started.Admin.Address, open))
+		return api, open, nil
 	}
 	if l, err = s.listenAdmin(ctx); l == nil {
 		return nil, nil, err

@@ -14,10 +14,12 @@ import (
 // shorter start, an open port still means that the server is ready.
 const longStart = 2 * time.Second
 
-// serveStartup answers liveness probes and shows the progress of a long start, until stop is called. stop
-// frees the admin address, and may be called repeatedly.
-func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
-	return background.Go(ctx, func(ctx context.Context) {
+// serveStartup answers liveness probes and shows the progress of a long start, until stop is called. stop may be
+// called repeatedly. It returns the listener, or nil after a short start. That is still open, because a script that has
+// found the port open must not be refused afterwards.
+func (d *daemon) serveStartup(ctx context.Context) (stop func() *sharedListener) {
+	var shared *sharedListener
+	stopServing := background.Go(context.WithoutCancel(ctx), func(ctx context.Context) {
 		if d.Started.Admin.Address == nil || backoff.Sleep(ctx, longStart) != nil {
 			return
 		}
@@ -33,9 +35,14 @@ func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
 		}
 		l, err := d.Started.Admin.Listen(ctx)
 		if err == nil {
-			defer background.Go(ctx, func(context.Context) { _ = api.Serve(l) })()
+			shared = shareListener(l)
+			defer background.Go(ctx, func(context.Context) { _ = api.Serve(shared.borrow()) })()
 			<-ctx.Done()
 		}
 		_ = api.Shutdown(ctx) // it closes the connections at once
 	})
+	return func() *sharedListener {
+		stopServing()
+		return shared
+	}
 }

@@ -75,6 +75,10 @@ func TestALongStartPassesLivenessProbesAndShowsItsProgress(t *testing.T) {
 		t.Errorf("status: %v", err)
 	}
 
+	// A script that has found the address open must not be refused later. A link leads only to the socket that is open now.
+	must(t, os.Link(socket, socket+"2"))
+	client = admin.Client{URL: "unix:" + socket + "2"}
+
 	must(t, os.Remove(index.Name()))
 	must(t, index.Close())
 	if line, err := bufio.NewReader(stdout).ReadString('\n'); !strings.Contains(line, "control unix:") {
