@@ -11,14 +11,18 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/conffile"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -168,6 +172,12 @@ func (c *addCommand) apply(ctx context.Context, file *conffile.File) int {
 		c.reportUnknown(&c.server, "add "+c.Kind, err)
 		return exitFindings
 	}
+	quorum := c.raisedQuorum()
+	if quorum > 0 && !isRunning {
+		if err := c.checkQuorum(quorum); err != nil {
+			return c.refuse(err)
+		}
+	}
 	before := file.Text
 	if err = c.prepare(ctx); err == nil {
 		err = c.checkEdit(before)
@@ -189,6 +199,9 @@ func (c *addCommand) apply(ctx context.Context, file *conffile.File) int {
 		c.printClusterSteps()
 	case !isRunning:
 		printLine(c.stdout, "no server answers at %s; the change takes effect at the next start or reload", c.server.client().URL)
+		if quorum > 0 {
+			printLine(c.stdout, "the default write quorum rises, so commits then need %d backends in sync", quorum)
+		}
 	default:
 		return c.reload(ctx, func() error { return file.Replace(before) })
 	}
@@ -228,6 +241,32 @@ func (c *addCommand) checkServer(ctx context.Context) (isRunning bool, _ error) 
 		}
 	}
 	return true, nil
+}
+
+// raisedQuorum returns the default write quorum of a standalone mirror if the addition raises it, and otherwise 0.
+func (c *addCommand) raisedQuorum() int {
+	m := c.mirror()
+	if c.Kind != opening.AddBackend || c.cfg.Cluster != nil || m.WriteQuorum != 0 {
+		return 0
+	}
+	old := m.Members[:len(m.Members)-1]
+	if quorum := defaultWriteQuorum(m.Members); quorum > defaultWriteQuorum(old) {
+		return quorum
+	}
+	return 0
+}
+
+// checkQuorum refuses for a stopped server what a reload refuses: the mirror would accept no commit until a resync has ended.
+func (c *addCommand) checkQuorum(quorum int) error {
+	var record raidstorage.Membership
+	_ = statefile.Read(filepath.Join(c.mirror().StateDir, statekinds.RecordFile), &record) // checkEdit reports a damaged record
+	hasRun := len(record.InSync) > 0
+	if !hasRun || record.Interim || len(record.InSync) >= quorum {
+		return nil
+	}
+	return fmt.Errorf("mirror %s would refuse commits, because the default write quorum would rise to %d, with only %s in sync; "+
+		"first start the server and recover another backend, or remove the section of one that is lost",
+		c.Mirror, quorum, strings.Join(record.InSync, " and "))
 }
 
 // checkEdit validates the edited file, and prints the warnings that the text before does not have.

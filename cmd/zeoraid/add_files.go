@@ -4,6 +4,7 @@ package main
 // command has left of it.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,18 +24,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
-// fileOwner is the owner of the server's files.
-type fileOwner struct{ uid, gid int }
-
 func (c *addCommand) prepare(ctx context.Context) error {
-	uid, gid, err := daemon.Owner(c.cfg)
+	o, err := daemon.OwnerOf(c.cfg)
 	if err != nil {
 		return err
 	}
-	if euid := os.Geteuid(); euid != 0 && uid != 0 && euid != uid {
-		return fmt.Errorf("the server's files belong to user %d; run this command as that user, or as root", uid)
+	if euid := os.Geteuid(); euid != 0 && o.UID != 0 && euid != o.UID {
+		return fmt.Errorf("the server's files belong to user %d; run this command as that user, or as root", o.UID)
 	}
-	o := fileOwner{uid, gid}
 	if c.Kind == opening.AddBackup {
 		return c.prepareArchive(ctx, o)
 	}
@@ -51,7 +48,7 @@ func (c *addCommand) prepare(ctx context.Context) error {
 }
 
 // prepareDir creates dir, unless that is "". It also gives the server an empty directory of root, such as a new disk.
-func (c *addCommand) prepareDir(dir string, o fileOwner) error {
+func (c *addCommand) prepareDir(dir string, o daemon.Owner) error {
 	if dir == "" {
 		return nil
 	}
@@ -66,17 +63,20 @@ func (c *addCommand) prepareDir(dir string, o fileOwner) error {
 		owned = append(owned, dir)
 	}
 	for _, path := range owned {
-		err = errors.Join(err, o.take(path, false))
+		err = errors.Join(err, giveTo(o, path, false))
+	}
+	if err := cmp.Or(err, o.CheckDir(dir)); err != nil {
+		return err
 	}
 	for _, path := range created {
 		printLine(c.stdout, "created %s", path)
 	}
-	return err
+	return nil
 }
 
-// take gives o a directory if it belongs to root, and with contents also root's files in it.
-func (o fileOwner) take(dir string, contents bool) error {
-	if os.Geteuid() != 0 || o.uid == 0 {
+// giveTo gives o a directory if it belongs to root, and with contents also root's files in it.
+func giveTo(o daemon.Owner, dir string, contents bool) error {
+	if os.Geteuid() != 0 || o.UID == 0 {
 		return nil
 	}
 	root, err := os.OpenRoot(dir) // no link that the server's user may have put there leads out of it
@@ -95,7 +95,7 @@ func (o fileOwner) take(dir string, contents bool) error {
 		if err != nil || statErr != nil || info.Sys().(*syscall.Stat_t).Uid != 0 {
 			return errors.Join(err, statErr)
 		}
-		if err := root.Lchown(path, o.uid, o.gid); !osfile.IsDenied(err) { // a share may fake its owners
+		if err := root.Lchown(path, o.UID, o.GID); !osfile.IsDenied(err) { // a share may fake its owners
 			return err
 		}
 		return nil
@@ -103,7 +103,10 @@ func (o fileOwner) take(dir string, contents bool) error {
 }
 
 // prepareArchive creates the archive, or accepts one that no mirror has used or that awaits an adoption.
-func (c *addCommand) prepareArchive(ctx context.Context, o fileOwner) error {
+func (c *addCommand) prepareArchive(ctx context.Context, o daemon.Owner) error {
+	if err := o.CheckFile(c.KeyFile); err != nil {
+		return err
+	}
 	backups := c.mirror().Backups
 	f := archiveFlags{backup: backups[slices.IndexFunc(backups, func(v config.Backup) bool { return v.Name == c.Name })]}
 	dir, _ := archiveurl.Dir(f.backup.URL) // Load has checked it
@@ -128,12 +131,14 @@ func (c *addCommand) prepareArchive(ctx context.Context, o fileOwner) error {
 		return fmt.Errorf("%s holds the backup of a mirror on host %q; choose an empty place, or, if no server writes there any more, first run: %s",
 			a.Name(), owner.Host, adopt)
 	case owner.ID == "" && dir != "":
-		return o.take(dir, true)
+		if err := giveTo(o, dir, true); err != nil {
+			return err
+		}
 	}
-	return nil
+	return o.CheckDir(dir)
 }
 
-func (c *addCommand) createArchive(ctx context.Context, f *archiveFlags, dir string, o fileOwner) error {
+func (c *addCommand) createArchive(ctx context.Context, f *archiveFlags, dir string, o daemon.Owner) error {
 	if err := c.prepareDir(dir, o); err != nil {
 		return err
 	}
@@ -150,7 +155,7 @@ func (c *addCommand) createArchive(ctx context.Context, f *archiveFlags, dir str
 }
 
 // createKey writes a new key, which appears complete and with its owner, and never replaces a file.
-func (c *addCommand) createKey(o fileOwner) error {
+func (c *addCommand) createKey(o daemon.Owner) error {
 	key, _, err := archive.GenerateKey()
 	if err != nil {
 		return err
@@ -161,7 +166,7 @@ func (c *addCommand) createKey(o fileOwner) error {
 	}
 	defer os.Remove(f.Name())
 	if _, err = f.Write(key); err == nil && os.Geteuid() == 0 {
-		err = f.Chown(o.uid, o.gid)
+		err = f.Chown(o.UID, o.GID)
 	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err

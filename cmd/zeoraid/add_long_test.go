@@ -161,13 +161,15 @@ func TestAddPrintsWhatItCannotInsert(t *testing.T) {
 }
 
 func TestAddGivesNewFilesTheOwnerOfTheStateDirectory(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) { // the command changes the real user
+		return
+	}
 	s := newGrowingSite(t)
 	uid, gid := os.Geteuid(), os.Getegid()
 	must(t, os.Mkdir(s.dir+"/1-state", 0o700), os.Mkdir(s.dir+"/disk", 0o755))
 	if uid == 0 {
 		uid, gid = 4711, 4712
-		must(t, os.Chown(s.dir+"/1-state", uid, gid), os.Chown(s.conf, uid, gid))
+		must(t, os.Chown(s.dir+"/1-state", uid, gid), os.Chown(s.conf, uid, gid), os.Chmod(s.dir, 0o755))
 	}
 	s.expect(exitClean, "", "add backup DIR/deep/archive -key-file DIR/key")
 	s.expect(exitClean, "", "add database shop DIR/disk DIR/deep/shop")
@@ -180,6 +182,48 @@ func TestAddGivesNewFilesTheOwnerOfTheStateDirectory(t *testing.T) {
 			return nil
 		}))
 	}
+}
+
+func TestAddRefusesAPlaceThatTheServerCannotUse(t *testing.T) {
+	if ranInChild(t) { // the command changes the real user
+		return
+	}
+	s := newGrowingSite(t)
+	must(t, os.Chmod(s.dir, 0o755), os.Mkdir(s.dir+"/1-state", 0o700), os.MkdirAll(s.dir+"/foreign/other", 0o755))
+	must(t, os.Chmod(s.dir+"/foreign", 0o555))
+	defer os.Chmod(s.dir+"/foreign", 0o755)
+	if os.Geteuid() == 0 {
+		must(t, os.Chown(s.dir+"/1-state", 4711, 4712), os.Mkdir(s.dir+"/closed", 0o700))
+		for _, command := range []string{
+			"add backend DIR/closed/c", "add database shop DIR/new DIR/closed/shop", "add backup DIR/closed/archive",
+			"add backup DIR/new -key-file DIR/closed/key",
+		} {
+			s.expectUnchanged(exitFindings, "chmod o+x DIR/closed", command)
+		}
+		if left, err := os.ReadDir(s.dir + "/closed"); err != nil || len(left) > 0 {
+			t.Errorf("the refusals have left %v, %v", left, err)
+		}
+		must(t, os.Chmod(s.dir+"/closed", 0o701))
+		s.expect(exitClean, "edited", "add backend DIR/closed/c")
+	}
+	s.expectUnchanged(exitFindings, "cannot use DIR/foreign", "add backend DIR/foreign")
+}
+
+// The next start would refuse commits until it has filled the new backend.
+func TestAddRaisesNoQuorumThatAStoppedMirrorLacks(t *testing.T) {
+	t.Parallel()
+	s := newGrowingSite(t)
+	serveFor := func(command string) {
+		server, stop := startServer(t, "serve", "-config", s.conf)
+		s.expect(exitClean, "", command)
+		stop()
+		server.exitStatus(t)
+	}
+	serveFor("disable second")
+	s.expectUnchanged(exitFindings, "would rise to 2, with only first in sync", "add backend DIR/new")
+	wantNone(t, s.expect(exitClean, "edited", "add backend DIR/c -role async"), "quorum")
+	serveFor("recover -wait second")
+	s.expect(exitClean, "commits then need 2 backends", "add backend DIR/d")
 }
 
 func TestAddPrintsTheCommandsForTheOtherHosts(t *testing.T) {

@@ -101,12 +101,16 @@ func printLowQuorums(w io.Writer, cfg *config.Config) {
 	}
 	for _, s := range cfg.Storages {
 		if m, ok := s.Kind.(*config.Mirror); ok && m.WriteQuorum == 1 {
-			full := slices.DeleteFunc(slices.Clone(m.Members), func(b config.Storage) bool { return b.Role != storage.RoleFull })
-			if n := limits.DefaultWriteQuorum(len(full)); n > 1 {
+			if n := defaultWriteQuorum(m.Members); n > 1 {
 				printLine(w, "%v: note: write-quorum 1 is below the default of %d; %s", s.Pos, n, limits.LowQuorumHint)
 			}
 		}
 	}
+}
+
+func defaultWriteQuorum(backends []config.Storage) int {
+	full := slices.DeleteFunc(slices.Clone(backends), func(b config.Storage) bool { return b.Role != storage.RoleFull })
+	return limits.DefaultWriteQuorum(len(full))
 }
 
 // checkConfig adds the conditions of serve itself to [config.Check].

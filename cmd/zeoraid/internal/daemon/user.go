@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
@@ -136,21 +137,29 @@ func (a account) dropPrivileges() error {
 // grantCommands returns the shell commands that would let the account read all paths. The process
 // must be running as root.
 func (a account) grantCommands(paths []string) (commands []string, err error) {
-	groups, err := syscall.Getgroups()
-	if err != nil {
-		return nil, err
-	}
-	gid := syscall.Getgid()
-	// access(2) checks the real ids. The effective ids remain root's, so the change can be undone.
-	err = errors.Join(syscall.Setgroups(a.groups), syscall.Setregid(a.gid, -1), syscall.Setreuid(a.uid, -1))
-	if err == nil {
+	err = a.asRealUser(func() {
 		for _, path := range paths {
 			if command := a.grantCommand(absolute(path)); command != "" && !slices.Contains(commands, command) {
 				commands = append(commands, command)
 			}
 		}
+	})
+	return commands, err
+}
+
+// asRealUser calls check, during which accessDenied answers for the account. The process must be running as root.
+func (a account) asRealUser(check func()) error {
+	groups, err := syscall.Getgroups()
+	if err != nil {
+		return err
 	}
-	return commands, errors.Join(err, syscall.Setreuid(0, -1), syscall.Setregid(gid, -1), syscall.Setgroups(groups))
+	gid := syscall.Getgid()
+	// access(2) checks the real ids. The effective ids remain root's, so the change can be undone.
+	err = errors.Join(syscall.Setgroups(a.groups), syscall.Setregid(a.gid, -1), syscall.Setreuid(a.uid, -1))
+	if err == nil {
+		check()
+	}
+	return errors.Join(err, syscall.Setreuid(0, -1), syscall.Setregid(gid, -1), syscall.Setgroups(groups))
 }
 
 // grantCommand returns a command that lets the account read path without locking out its current
@@ -159,19 +168,24 @@ func (a account) grantCommand(path string) string {
 	if !accessDenied(path, accessRead) {
 		return ""
 	}
-	real, err := filepath.EvalSymlinks(path)
-	if err != nil {
-		real = path
+	if dir := closedAncestor(path); dir != "" {
+		return "chmod o+x " + dir
 	}
-	for _, dir := range append(ancestors(path), ancestors(real)...) {
-		if accessDenied(dir, accessSearch) {
-			return "chmod o+x " + dir
-		}
-	}
+	real := mounts.Resolve(path)
 	if ownedByRoot(real) {
 		return fmt.Sprintf("chown -R %s %s", a.name, real)
 	}
 	return fmt.Sprintf("chgrp -R %d %s && chmod -R g+rX %[2]s", a.gid, real)
+}
+
+// closedAncestor returns the first directory on the way to path that the real user cannot search, or "".
+func closedAncestor(path string) string {
+	for _, dir := range append(ancestors(path), ancestors(mounts.Resolve(path))...) {
+		if accessDenied(dir, accessSearch) {
+			return dir
+		}
+	}
+	return ""
 }
 
 // ancestors returns the directories above path, starting at the top.
