@@ -4,6 +4,7 @@ package main
 
 import (
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,5 +34,32 @@ func TestPreviewReadsAsTheServerWithoutChown(t *testing.T) {
 	must(t, exec.Command("chown", "-R", "nobody", d.dir+"/a", d.dir+"/b").Run())
 	if out := preview("setpriv", "--bounding-set=-dac_override,-dac_read_search", executable(t)); !strings.Contains(out, "backup offsite ends at") {
 		t.Errorf("the archive is not read:\n%s", out)
+	}
+}
+
+// On a new machine, only the backup shows which user has run the server.
+func TestRestoredFilesBelongToTheOwnerOfTheBackup(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Fatal("only root can restore for another user")
+	}
+	for _, c := range []struct {
+		mode fs.FileMode // of the site's directory
+		uid  int
+	}{{0o755, 4711}, {0o700, 0}} { // only a server of root can have used the second
+		d := newBlobSite(t)
+		must(t, os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.dir, c.mode), exec.Command("chown", "-R", "4711", d.archives).Run())
+		must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
+		restore := exec.CommandContext(t.Context(), executable(t), "restore", "-config", d.dir+"/zeo.conf", "-yes")
+		if out, err := restore.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		for _, dir := range []string{"/state", "/a", "/b"} {
+			must(t, filepath.Walk(d.dir+dir, func(path string, info fs.FileInfo, err error) error {
+				if err == nil && int(owner(info)) != c.uid {
+					t.Errorf("%s belongs to user %d, want %d", path, owner(info), c.uid)
+				}
+				return err
+			}))
+		}
 	}
 }

@@ -146,7 +146,8 @@ func (r *restorer) checkDirs() error {
 	for name, f := range r.files() {
 		dir := filepath.Dir(f.Path)
 		if _, err := os.Stat(dir); err != nil {
-			return location.Refuse("mount its disk or, if the disk is new, run: mkdir -p "+plaintext.Typed(dir), "backend %s: %v", name, err)
+			hint := fmt.Sprintf("mount its disk or, if the disk is new, run: install -d -o %d %s", os.Geteuid(), plaintext.Typed(dir))
+			return location.Refuse(hint, "backend %s: %v", name, err)
 		}
 		if err := transfer.CheckUnused(f.Path, f.BlobDir); err != nil {
 			return fmt.Errorf("backend %s: %w", name, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 )
 
 // serviceConfigDir holds the configuration of the Debian package's service.
@@ -188,8 +189,31 @@ func serverAccount(cfg *config.Config) (account, error) {
 				}
 			}
 		}
+		if a, ok := backupOwner(cfg); ok {
+			return a, nil
+		}
 	}
 	return account{uid: os.Geteuid()}, nil
+}
+
+// backupOwner returns the owner of an archive or its key, because no other file of the server may exist on a new machine.
+// A server of root may have such files too, for example on NFS, so it returns no user that root's files keep out.
+func backupOwner(cfg *config.Config) (account, bool) {
+	prober := NewProber() // a call that hangs in this process would keep it from exiting
+	defer prober.Close()
+	var files []string
+	for _, b := range backupSections(cfg) {
+		dir, _ := archiveurl.Dir(b.URL) // Load has checked it
+		files = append(files, dir, b.KeyFile)
+	}
+	files = slices.DeleteFunc(files, func(path string) bool { return path == "" || prober.Probe(path) != nil })
+	needed := slices.Concat(files, ancestors(absolute(cfg.HostStateDir())))
+	for _, path := range files {
+		if a, ok := ownerOf(path); ok && a.uid != 0 && !slices.ContainsFunc(needed, a.isKeptOutByRoot) {
+			return a, true
+		}
+	}
+	return account{}, false
 }
 
 // ownerOf returns the owner of a file, who in a container may have no entry in the user database.

@@ -190,7 +190,7 @@ func (m *Mirror) dirs(s *Source) []string {
 // mounted.
 func (p *Plan) NewDirs() (all []string) {
 	all = []string{string(p.dir)}
-	for _, m := range p.restored() {
+	for _, m := range append(p.restored(), filter(p.Mirrors, p.isUnused)...) {
 		for _, s := range m.Sources {
 			if s == m.target || m.mayCreateDirs(s) {
 				dirs := m.dirs(s)
@@ -203,6 +203,13 @@ func (p *Plan) NewDirs() (all []string) {
 	}
 	slices.Sort(all)
 	return slices.DeleteFunc(slices.Compact(all), exists)
+}
+
+// isUnused reports whether m is left out of a restore because it has never had data. Only a backup can show that: without
+// one, the database may be lost, or on a disk that is not mounted, and must not start empty.
+func (p *Plan) isUnused(m *Mirror) bool {
+	mayHaveData := func(s *Source) bool { return s.hasData() || s.unreadable() }
+	return slices.Contains(p.Untouched, m.Name) && m.hasSource((*Source).isBackup) && !m.hasSource(mayHaveData)
 }
 
 // mayCreateDirs reports whether the restore may create the directories of s, although s is not the target.
@@ -226,7 +233,7 @@ func (p *Plan) ResyncObstacles(ctx context.Context) (lines []string) {
 				stat := func(context.Context) (fs.FileInfo, error) { return os.Stat(dir) }
 				if _, err := examine.Ask(ctx, stat); errors.Is(err, fs.ErrNotExist) {
 					lines = append(lines, fmt.Sprintf("mirror %s: %v is not resynced until its directory exists; mount its disk or, if the disk is new, "+
-						"run as the server's user: mkdir -p %s", m.Name, s, plaintext.Typed(dir)))
+						"run: install -d -o %d %s", m.Name, s, os.Geteuid(), plaintext.Typed(dir)))
 				}
 			}
 		}
