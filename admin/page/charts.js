@@ -55,7 +55,7 @@ function plot(figure, times, lines) {
 		if (lines.length === 1 && !l.values.includes(null)) svg.append(node('path', { class: 'area', d: area(l.values, j => x(times[j]), y) }))
 		svg.append(node('path', { class: 'line l' + i % 4, d }))
 	})
-	const said = j => lines.filter(l => l.values[j] !== null)
+	const said = j => lines.filter(l => l.values[j] != null)
 		.map(l => (lines.length > 1 ? l.name + ' ' : '') + write(l.values[j])).join(', ') || 'unknown'
 	svg.setAttribute('aria-label', `${clock(first)} to ${clock(last)}; highest ${write(highest)}; now ${said(times.length - 1)}`)
 	point(svg, times, x, width, j => `${clock(times[j])}: ${said(j)}`)
