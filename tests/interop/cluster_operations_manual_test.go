@@ -124,13 +124,14 @@ func TestTheManualSetsUpAndChangesACluster(t *testing.T) {
 	disconnect()
 
 	t.Log("a backup is added")
-	s.follow(one, manual.Find(t, "guide/cluster.md", "zeoraid backup init"))
+	s.follow(one, manual.Find(t, "guide/cluster.md", "zeoraid add backup"))
 	for _, m := range s.others(one) {
 		must(t, s.home(), "cp", one.path("backup.key"), ".")
 		s.follow(m, manual.Find(t, "guide/cluster.md", "600 backup.key"))
+		s.operate(m, "export ZEORAID_CONFIG=/etc/zeoraid/zeoraid.conf\n"+clusterBlock(t, "guide/cluster.md", "zeoraid add backup"))
 	}
-	text = strings.Replace(text, "</raidstorage>", clusterBlock(t, "guide/cluster.md", "<backup offsite>")+"</raidstorage>", 1)
-	s.configure(text)
+	const added = "<backup offsite>\nurl /mnt/backup/site\nkey-file /etc/zeoraid/backup.key\n</backup>\n"
+	text = strings.Replace(text, "</raidstorage>", added+"</raidstorage>", 1)
 	s.follow(two, manual.Find(t, "guide/cluster.md", "zeoraid reload"))
 	s.follow(two, manual.Find(t, "guide/cluster.md", "zeoraid backup status"))
 	// The listed protection depends on the addresses, so this file keeps the page's. The check opens no connection.
