@@ -250,7 +250,8 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.St
 		}
 	}
 	if dir := filepath.Dir(f.Path); !mayExist(dir) { // filestorage would report a missing lock file instead
-		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
+		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: install -d -o %d %s",
+			dir, os.Geteuid(), plaintext.Typed(dir))
 	}
 	s, err := filestorage.Backend("", f.Path, filestorage.Options{
 		ReadOnly: f.ReadOnly, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
