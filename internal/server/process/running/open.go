@@ -249,7 +249,8 @@ func openFile(ctx context.Context, f *config.FileStorage, logger *slog.Logger) (
 		}
 	}
 	if dir := filepath.Dir(f.Path); !osfile.MayExist(dir) { // filestorage would report a missing lock file instead
-		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
+		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: install -d -o %d %s",
+			dir, os.Geteuid(), plaintext.Typed(dir))
 	}
 	s, err := filestorage.Backend("", f.Path, filestorage.Options{
 		ReadOnly: f.ReadOnly, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
