@@ -50,8 +50,8 @@ type VerifyOptions struct {
 	Progress func(VerifyProgress)
 }
 
-// VerifyPhase is a phase of a verification.
-type VerifyPhase string
+// VerifyPhase is a phase of a verification. Its underlying type is string.
+type VerifyPhase = verify.VerifyPhase
 
 // The phases of a verification, in order.
 const (
@@ -75,8 +75,8 @@ type VerifyProgress struct {
 	Left Duration `json:"left_ns,omitempty"`
 }
 
-// FindingKind describes how a backend differs.
-type FindingKind string
+// FindingKind describes how a backend differs. Its underlying type is string.
+type FindingKind = verify.FindingKind
 
 // The kinds of findings.
 const (
@@ -224,7 +224,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		run.MaxObjects, run.Others = objgraph.LinksLimit, m.cfg.Siblings.Others(ctx)
 	}
 	if opts.Progress != nil {
-		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }
+		run.Progress = func(r verify.Report) { opts.Progress(VerifyProgress(r.Progress)) }
 	}
 	report, err = m.runVerification(ctx, run, report)
 	report.Ended = m.now()
@@ -260,24 +260,12 @@ func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, repor
 	return report, err
 }
 
-// Package verify cannot import the public report types, and an alias would hide the documentation
-// of their fields, so it declares its own. TestReportSurvivesConversion checks the conversions.
+// An alias would hide the documentation of the fields, so package verify has its own report types.
+// TestReportSurvivesConversion checks the conversions.
 
 func (r VerifyReport) internal() verify.Report {
 	return verify.Report{
-		Progress: verify.Progress{
-			Phase:        verify.Phase(r.Phase),
-			TID:          r.TID,
-			Through:      r.Through,
-			OID:          r.OID,
-			Transactions: r.Transactions,
-			Objects:      r.Objects,
-			Bytes:        r.Bytes,
-			Findings:     r.Findings,
-			Repaired:     r.Repaired,
-			Done:         r.Done,
-			Left:         time.Duration(r.Left),
-		},
+		Progress:   verify.Progress(r.VerifyProgress),
 		Started:    r.Started,
 		Ended:      r.Ended,
 		Backends:   r.Backends,
@@ -295,7 +283,7 @@ func (r VerifyReport) internal() verify.Report {
 
 func publicReport(r verify.Report) VerifyReport {
 	return VerifyReport{
-		VerifyProgress: publicProgress(r.Progress),
+		VerifyProgress: VerifyProgress(r.Progress),
 		Started:        r.Started,
 		Ended:          r.Ended,
 		Backends:       r.Backends,
@@ -338,51 +326,13 @@ func publicReferences(r *verify.References) *ReferenceReport {
 	}
 }
 
-func publicProgress(p verify.Progress) VerifyProgress {
-	return VerifyProgress{
-		Phase:        VerifyPhase(p.Phase),
-		TID:          p.TID,
-		Through:      p.Through,
-		OID:          p.OID,
-		Transactions: p.Transactions,
-		Objects:      p.Objects,
-		Bytes:        p.Bytes,
-		Findings:     p.Findings,
-		Repaired:     p.Repaired,
-		Done:         p.Done,
-		Left:         Duration(p.Left),
-	}
-}
-
 func (f Finding) internal() verify.Finding {
-	return verify.Finding{
-		Backend:  f.Backend,
-		Kind:     verify.Kind(f.Kind),
-		OID:      f.OID,
-		TID:      f.TID,
-		Detail:   f.Detail,
-		Wrong:    f.Wrong,
-		Repaired: f.Repaired,
-		Outvoted: f.Outvoted || legacy.Outvoted(f.Detail),
-		Lost:     f.Lost || legacy.BlobLost(f.Detail),
-		File:     f.File,
-	}
+	f.Outvoted = f.Outvoted || legacy.Outvoted(f.Detail)
+	f.Lost = f.Lost || legacy.BlobLost(f.Detail)
+	return verify.Finding{Difference: verify.Difference(f)}
 }
 
-func publicFinding(f verify.Finding) Finding {
-	return Finding{
-		Backend:  f.Backend,
-		Kind:     FindingKind(f.Kind),
-		OID:      f.OID,
-		TID:      f.TID,
-		Detail:   f.Detail,
-		Wrong:    f.Wrong,
-		Repaired: f.Repaired,
-		Outvoted: f.Outvoted,
-		Lost:     f.Lost,
-		File:     f.File,
-	}
-}
+func publicFinding(f verify.Finding) Finding { return Finding(f.Difference) }
 
 // convertAll converts each element of from. The result is nil if from is empty.
 func convertAll[A, B any](from []A, convert func(A) B) (to []B) {

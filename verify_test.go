@@ -28,7 +28,7 @@ func TestReportSurvivesConversion(t *testing.T) {
 
 func TestReportConstantsMatch(t *testing.T) {
 	t.Parallel()
-	kinds := map[FindingKind]verify.Kind{
+	kinds := map[FindingKind]verify.FindingKind{
 		FindingTransaction: verify.TransactionMissing, FindingMetadata: verify.MetadataDiffers, FindingMissing: verify.RecordMissing,
 		FindingRecord: verify.RecordDiffers, FindingBlob: verify.BlobMissing, FindingObject: verify.ObjectDiffers, FindingUnreadable: verify.Unreadable,
 		FindingArchive: verify.ArchiveDiffers,
@@ -38,7 +38,7 @@ func TestReportConstantsMatch(t *testing.T) {
 			t.Errorf("kind %q is %q in package verify", public, internal)
 		}
 	}
-	for public, internal := range map[VerifyPhase]verify.Phase{VerifyLog: verify.PhaseLog, VerifyObjects: verify.PhaseObjects} {
+	for public, internal := range map[VerifyPhase]verify.VerifyPhase{VerifyLog: verify.PhaseLog, VerifyObjects: verify.PhaseObjects} {
 		if string(public) != string(internal) {
 			t.Errorf("phase %q is %q in package verify", public, internal)
 		}

@@ -174,7 +174,9 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 
 // explainMissingRecord returns the kind of difference for a record that x lacks. It returns an
 // empty kind if x abstains from the vote, typically because a pack may have removed the record.
-func (v *verification) explainMissingRecord(ctx context.Context, x *side, oid storage.OID, tid storage.TID, reported map[*side]bool) Kind {
+func (v *verification) explainMissingRecord(ctx context.Context, x *side, oid storage.OID, tid storage.TID,
+	reported map[*side]bool,
+) FindingKind {
 	removed, err := retry(ctx, v, x, func() (bool, error) { return compare.Superseded(ctx, x.Storage(), oid, tid, x.horizon) })
 	if err != nil {
 		v.readFailed(ctx, x, err)
@@ -244,7 +246,7 @@ func (v *verification) probeBlob(ctx context.Context, votes []vote, b compare.Bl
 type vote struct {
 	side    *side
 	digest  compare.Digest // valid if missing is empty
-	missing Kind           // if the replica lacks the data, the kind of the resulting finding
+	missing FindingKind    // if the replica lacks the data, the kind of the resulting finding
 }
 
 func anyBlobMissing(votes []vote) bool {

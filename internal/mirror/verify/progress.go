@@ -3,6 +3,7 @@ package verify
 import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The approximate bytes that a storage's size includes besides the records' data.
@@ -58,5 +59,6 @@ func (g *gauge) update(p *Progress) {
 		}
 		g.step.Report(read, max(read, g.bytes-g.start.Bytes)+int64(current))
 	}
-	p.Done, p.Left = g.Estimate()
+	done, left := g.Estimate()
+	p.Done, p.Left = done, storage.Duration(left)
 }

@@ -1,7 +1,7 @@
 package verify
 
-// The root package declares public counterparts of these types and documents their fields. A test
-// there fails if a field exists on only one side.
+// The root package declares public counterparts of these types, because an alias would hide the documentation of their
+// fields. It converts Progress, Difference and ArchiveReport as a whole, so their fields must be the same, in the same order.
 
 import (
 	"fmt"
@@ -11,18 +11,18 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Phase is a phase of a verification.
-type Phase string
+// VerifyPhase is a phase of a verification. It has the name of its public alias.
+type VerifyPhase string
 
 // The phases of a verification, in order.
 const (
-	PhaseLog     Phase = "log"
-	PhaseObjects Phase = "objects"
+	PhaseLog     VerifyPhase = "log"
+	PhaseObjects VerifyPhase = "objects"
 )
 
 // Progress holds the position and the counters of a verification.
 type Progress struct {
-	Phase        Phase
+	Phase        VerifyPhase
 	TID          storage.TID // the last transaction compared
 	Through      storage.TID // the last transaction to compare
 	OID          storage.OID // the last object compared
@@ -33,7 +33,7 @@ type Progress struct {
 	Repaired     int64
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
 	Done float64
-	Left time.Duration
+	Left storage.Duration
 }
 
 // Report is the result of a verification, and the state from which an interrupted one resumes.
@@ -59,26 +59,33 @@ type ArchiveReport struct {
 	Unread     map[string]string // for each archive that could not be read, the first error
 }
 
-// Kind describes how a backend differs.
-type Kind string
+// FindingKind describes how a backend differs.
+type FindingKind string
 
 // The kinds of findings.
 const (
-	TransactionMissing Kind = "transaction missing"
-	MetadataDiffers    Kind = "metadata differs"
-	RecordMissing      Kind = "record missing"
-	RecordDiffers      Kind = "record differs"
-	BlobMissing        Kind = "blob missing"
-	ObjectDiffers      Kind = "object differs"
-	Unreadable         Kind = "cannot be read"
-	Damaged            Kind = "checksum fails"
-	ArchiveDiffers     Kind = "backup differs"
+	TransactionMissing FindingKind = "transaction missing"
+	MetadataDiffers    FindingKind = "metadata differs"
+	RecordMissing      FindingKind = "record missing"
+	RecordDiffers      FindingKind = "record differs"
+	BlobMissing        FindingKind = "blob missing"
+	ObjectDiffers      FindingKind = "object differs"
+	Unreadable         FindingKind = "cannot be read"
+	Damaged            FindingKind = "checksum fails"
+	ArchiveDiffers     FindingKind = "backup differs"
 )
 
 // Finding is one difference found on one backend.
 type Finding struct {
+	Difference
+	archived bool // an archive has the lost blob
+	unread   bool // the blob could not be read
+}
+
+// Difference is the part of a [Finding] that is reported.
+type Difference struct {
 	Backend  string
-	Kind     Kind
+	Kind     FindingKind
 	OID      storage.OID
 	TID      storage.TID
 	Detail   string
@@ -87,9 +94,6 @@ type Finding struct {
 	Repaired bool
 	Outvoted bool // another copy is known to be correct, but the backend stays in service
 	Lost     bool // no in-sync backend has the blob
-
-	archived bool // an archive has the lost blob
-	unread   bool // the blob could not be read
 }
 
 // Details that several findings share.
