@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
 
 // StartError reports why a mirror refuses to start. It wraps the cause, if the cause has an
@@ -16,15 +18,19 @@ type StartError struct {
 	// Forcible reports that the start depends on an operator's choice of a backend; see [Config.Force].
 	Forcible bool
 
-	why   string
-	cause error
-	lossy string // the end of Hint, if that offers to give up data
+	why       string
+	cause     error
+	lossOffer // the end of Hint, if that offers to give up data
 }
+
+// lossOffer is embedded under this name to keep the field unexported.
+type lossOffer = opening.LossOffer
 
 // offerLoss appends advice to force the start, which gives up data.
 func (e *StartError) offerLoss(format string, args ...any) *StartError {
-	e.Forcible, e.lossy = true, fmt.Sprintf(format, args...)
-	e.Hint += e.lossy
+	offer := fmt.Sprintf(format, args...)
+	e.Forcible, e.lossOffer = true, opening.OfferLoss(offer)
+	e.Hint += offer
 	return e
 }
 

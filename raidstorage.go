@@ -185,9 +185,6 @@ func (privateAPI) Open(ctx context.Context, cfg Config, start opening.Start) (*M
 	return openMirror(ctx, cfg, start)
 }
 
-// LossyAdvice returns the end of e.Hint that offers to give up data, or "".
-func (privateAPI) LossyAdvice(e *StartError) string { return e.lossy }
-
 func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err

@@ -6,7 +6,6 @@ import (
 	"iter"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -29,7 +28,8 @@ type Bucket struct {
 //
 // Open fails if object 0 is not ZODB's root, or if the name holds anything other than an OOBTree.
 func Open(tx *storage.Tx, name string) (*Bucket, error) {
-	b := &Bucket{s: opening.Private[*storage.Tx]().Attached(tx, newSession), name: name}
+	s, _ := sessionOf(tx, false) // exists returns the error
+	b := &Bucket{s: s, name: name}
 	if _, err := b.exists(); err != nil {
 		return nil, fmt.Errorf("open bucket %.200q: %w", name, err)
 	}

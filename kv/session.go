@@ -30,8 +30,12 @@ type session struct {
 	leaf   []btrees.Entry
 }
 
-func newSession(tx *storage.Tx) *session {
-	shared := opening.Private[*storage.Tx]().Shared[cache](tx)
+// sessionOf returns the session of tx, and an error unless tx can still be read, or written.
+func sessionOf(tx *storage.Tx, write bool) (*session, error) {
+	return opening.Private[*storage.Tx]().Attached(tx, write, newSession)
+}
+
+func newSession(tx *storage.Tx, shared *cache) *session {
 	return &session{tx: tx, cache: shared, leafSize: maxLeaf, innerSize: maxInner}
 }
 
@@ -54,7 +58,8 @@ func (s *session) check(write bool) error {
 	if s.err != nil {
 		return s.err
 	}
-	return opening.Private[*storage.Tx]().Check(s.tx, write)
+	_, err := sessionOf(s.tx, write)
+	return err
 }
 
 // fail makes a non-nil error fail the transaction, and returns it.

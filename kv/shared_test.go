@@ -14,7 +14,8 @@ func TestTransactionsOfOneStorageShareTheirCache(t *testing.T) {
 	defer other.Close()
 	cacheOf := func(s storage.Storage) (c *cache) {
 		err := storage.View(t.Context(), s, func(tx *storage.Tx) error {
-			c = newSession(tx).cache
+			s, _ := sessionOf(tx, false)
+			c = s.cache
 			return nil
 		})
 		if err != nil {

@@ -6,7 +6,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 )
 
-// checkMarked is heal.CheckMarked, which this package cannot import.
+// CheckMarked gives the ZEO server and the commands the check that [Follow] makes.
+func (privateAPI) CheckMarked(ctx context.Context, s Storage, txn *Meta, rec Record) error {
+	return checkMarked(ctx, s, txn, rec)
+}
+
+// checkMarked returns an error if rec may be damaged, for a reader that does not look for the damage mark of txn
+// (rule Q17). The mark covers a whole transaction, but a load knows which of its records are intact.
 func checkMarked(ctx context.Context, s Storage, txn *Meta, rec Record) error {
 	if !checksum.IsDamaged(uint64(txn.TID), txn.Extension) {
 		return nil

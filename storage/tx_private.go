@@ -6,23 +6,28 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
-// privateAPI is the result of opening.Private[*Tx]. It serves a layer that caches objects and defers its writes.
+// privateAPI is the result of opening.Private[*Tx].
 type privateAPI struct{}
 
 type privateLink = opening.Link[privateAPI]
 
-// attachment is what such a layer keeps for one run of a transaction's function.
+// attachment is what a layer that caches objects and defers its writes keeps for one run of a transaction's function.
 type attachment interface {
 	// Flush is called once, after the function has succeeded. It may use the Tx, and its error fails the transaction.
 	Flush() error
 }
 
-// Attached returns the attachment of tx, which the first call creates. There is one slot, so all callers use the same T.
-func (privateAPI) Attached[T attachment](tx *Tx, create func(*Tx) T) T {
+// Attached returns the attachment of tx, and the error with which tx has failed or ended. With write, it fails a view as
+// [Tx.Put] does. The first call creates the attachment, from the value that all transactions of the storage share.
+// There is one slot for each, so all callers use the same T and S; see [txlink.Shared].
+func (privateAPI) Attached[T attachment, S any](tx *Tx, write bool, create func(*Tx, *S) T) (T, error) {
 	if tx.attached == nil {
-		tx.attached = create(tx)
+		tx.attached = create(tx, txlink.Shared[S](tx.link))
 	}
-	return tx.attached.(T)
+	if write {
+		tx.writable()
+	}
+	return tx.attached.(T), tx.err
 }
 
 // Peek is like [Tx.Get], but does not copy. The caller may retain the data, and must not modify it.
@@ -35,12 +40,4 @@ func (privateAPI) Peek(tx *Tx, oid OID) ([]byte, error) {
 	}
 	rev, err := tx.read(tx.sharing, oid)
 	return rev.Data, err
-}
-
-// Check returns the error with which tx has failed or ended. With write, it fails a view as [Tx.Put] does.
-func (privateAPI) Check(tx *Tx, write bool) error {
-	if write {
-		tx.writable()
-	}
-	return tx.err
 }

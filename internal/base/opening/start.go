@@ -24,12 +24,3 @@ type Origin struct {
 	// Siblings holds the other mirrors of the site that an archive has named, each with a tid of its log.
 	Siblings map[string]uint64 `json:"siblings,omitempty"`
 }
-
-// Link is embedded in a public type to offer the methods of API, an empty struct, to this module alone.
-// It adds no exported name.
-type Link[API any] struct{}
-
-func (*Link[API]) api() (api API) { return api }
-
-// Private returns the API of the [Link] in T. tests/rules/private_test.go lists the methods.
-func Private[T interface{ api() API }, API any]() (api API) { return api }

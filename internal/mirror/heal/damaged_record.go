@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -20,19 +18,3 @@ func DamagedRecord(oid storage.OID) error {
 // RefusesDamage reports whether a load under ctx fails at a record without an intact copy. Copies and verifications
 // get such a record as it is.
 func RefusesDamage(ctx context.Context) bool { return exactMode(ctx) == Repairing && !IsDirect(ctx) }
-
-// CheckMarked returns an error if rec may be damaged, for a reader that does not look for the damage mark of txn
-// (rule Q17). The mark covers a whole transaction, but a load knows which of its records are intact.
-func CheckMarked(ctx context.Context, s storage.Storage, txn *storage.Meta, rec storage.Record) error {
-	if !checksum.IsDamaged(uint64(txn.TID), txn.Extension) {
-		return nil
-	}
-	rev, err := s.LoadBefore(ctx, rec.OID, txn.TID+1)
-	switch {
-	case err != nil && !errtype.Is[*storage.NotFoundError](err):
-		return err
-	case rec.Data != nil && rev.Serial != txn.TID: // its oid is wrong
-		return &storage.CorruptError{Storage: s.Name(), Offset: -1, OID: rec.OID, TID: txn.TID, Reason: checksum.Mismatch}
-	}
-	return nil
-}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -51,7 +50,7 @@ func explainBlockage(env startEnv, err error) error {
 	for env.cfg.Cluster == nil && at < len(lines) && strings.HasPrefix(lines[at], " ") { // the backends
 		at++
 	}
-	mayNeedRestore := func(f *opening.StorageError) bool { return restorableRefusal(f) != nil || lossyAdvice(f) != "" }
+	mayNeedRestore := func(f *opening.StorageError) bool { return restorableRefusal(f) != nil || opening.OfferedLoss(f) != "" }
 	if env.cfg.Cluster != nil && slices.ContainsFunc(opening.Failures(err), mayNeedRestore) { // otherwise offerBackups adds it
 		lines = slices.Insert(lines, at, recoveryHint(env))
 	}
@@ -85,23 +84,12 @@ func (env startEnv) decisionNeeds(name string) bool {
 func withoutForce(err error) (all []string) {
 	for _, failure := range opening.Failures(err) {
 		text := strings.Join(opening.Lines(failure), "\n")
-		if offer := lossyAdvice(failure); offer != "" {
+		if offer := opening.OfferedLoss(failure); offer != "" {
 			text = strings.Replace(text, offer, "", 1)
 		}
 		all = append(all, strings.Split(text, "\n")...)
 	}
 	return all
-}
-
-// lossyAdvice returns the part of a refusal that offers to give up data, or "".
-func lossyAdvice(err error) string {
-	if refusal, ok := errors.AsType[*raidstorage.StartError](err); ok {
-		return opening.Private[*raidstorage.Mirror]().LossyAdvice(refusal)
-	}
-	if refusal, ok := errors.AsType[*forcibleError](err); ok {
-		return "\n" + refusal.offer
-	}
-	return ""
 }
 
 func recoveryHint(env startEnv) string {

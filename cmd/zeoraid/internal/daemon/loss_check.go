@@ -137,7 +137,7 @@ func (c *lossCheck) checkBlank(ctx context.Context, inv *inventory, chosen *repl
 		}
 		offer := fmt.Sprintf("Backend %s ends at %s; to serve it and give up all later commits, start once with %s",
 			holder.Name, when(holder.last), c.forceFlag(inv, holder.Name))
-		return &forcibleError{refuse(reason, append(hints, offer, newDatabase)...), offer}
+		return &forcibleError{refuse(reason, append(hints, offer, newDatabase)...), opening.OfferLoss("\n" + offer)}
 	}
 	forgotten := slices.ContainsFunc(c.all, func(other *inventory) bool {
 		return other.record == nil && other.newest((*replica).hasData) != nil
@@ -297,7 +297,7 @@ func (c *lossCheck) checkBehind(ctx context.Context, inv *inventory, chosen *rep
 			offer := "To give up the later commits, start the server of that backend once with " + c.forceFlag(inv, chosen.Name)
 			refusal := refuse(fmt.Sprintf("backend %s ends at %s, but the backup reaches %s", chosen.Name, when(chosen.last), when(b.last)),
 				"Nothing was changed. Start any missing host, and mount any missing disk", c.restoreHint(inv, b), offer, copyHint)
-			return &forcibleError{refusal, offer}
+			return &forcibleError{refusal, opening.OfferLoss("\n" + offer)}
 		}
 	}
 	return nil

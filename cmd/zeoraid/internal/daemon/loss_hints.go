@@ -29,7 +29,7 @@ func refuse(reason string, hints ...string) error {
 // forcibleError is a refusal of the loss check, one of whose hints offers to give up commits.
 type forcibleError struct {
 	error
-	offer string
+	opening.LossOffer
 }
 
 func (e *forcibleError) Unwrap() error { return e.error }

@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -48,7 +48,7 @@ func (p *Printer) printTransaction(ctx context.Context, txn *storage.Transaction
 	var added []compare.RecordKey
 	for rec, err := range compare.RestOfRecords(txn.Records, done) {
 		if err == nil {
-			err = heal.CheckMarked(ctx, p.Source, &txn.Meta, rec)
+			err = opening.Private[*storage.Tx]().CheckMarked(ctx, p.Source, &txn.Meta, rec)
 		}
 		if err == nil {
 			added = append(added, compare.KeyOf(rec))
