@@ -131,7 +131,7 @@ func (b *backend) open(parent context.Context, by initiator) (*session, error) {
 		b.failsGC.Store(transform.HidesReferences(o.storage) && nonNative(s))
 		_, nested := o.storage.(*Mirror) // it may get other backends later
 		if nested || !s.replica.GivesData() {
-			txlink.SetCopier(&m.txLink, nil)
+			txlink.Set(m, m.txHooks(false))
 		}
 		return s, nil
 	case <-ctx.Done():

@@ -114,9 +114,7 @@ type Config struct {
 	// why that is unknown. It must not block. See [Mirror.Pack]. Package backup sets it, and Archives.
 	PackLimit func() (TID, error)
 
-	// Siblings, if not nil, makes packs keep the objects that the other storages of a server refer
-	// to. Only package config sets it.
-	Siblings *siblings.Siblings
+	siblingsOption // only the zeoraid server sets it
 
 	// Archives, if not nil, returns the archives of the mirror's backups, with which a
 	// verification compares and repairs blobs. It must not block. See [Mirror.Verify].
@@ -145,6 +143,9 @@ type Config struct {
 	// [Open] reports to [slog.Default] why it has to retry a backend.
 	Logger *slog.Logger
 }
+
+// siblingsOption is embedded under this name to keep the field unexported.
+type siblingsOption = siblings.Option
 
 // Timeouts limits how long a mirror waits. A backend that exceeds a timeout is removed from
 // the in-sync set, except where noted. The file and ZEO backends of this module report the

@@ -176,8 +176,6 @@ func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 	return m.subscribers.Add(nil, notify)
 }
 
-var _ health.DirectNotifier = healthMonitor{}
-
 func (h healthMonitor) Subscribe(notify func(Invalidation)) (cancel func()) {
 	return h.m.Subscribe(notify)
 }

@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
@@ -112,6 +112,18 @@ type Membership struct {
 	Reason    string     `json:"reason"`
 	Time      time.Time  `json:"time"`
 }
+
+// These parts of a [Membership] matter only to the mirror. A [Register] must preserve them, as their JSON encoding does.
+type (
+	// Generation identifies a period in which equal tids mean equal data.
+	Generation = generations.Record
+	// Placement describes the surroundings of a file backend.
+	Placement = placement.State
+	// PlacementOrigin is one of the directories in a [Placement].
+	PlacementOrigin = mounts.Origin
+	// PlacementRestore describes the traces of a restore in a [Placement].
+	PlacementRestore = placement.Restore
+)
 
 // Landmark is the fingerprint of a transaction that every complete replica holds.
 type Landmark struct {
@@ -227,15 +239,6 @@ func (m *Mirror) Notebook() (Notebook, bool) {
 	return book, ok
 }
 
-// CheckNoteName returns an [*InvalidError] if name is not a valid name for a note in a
-// [Notebook].
-func CheckNoteName(name string) error {
-	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz") != "" {
-		return &InvalidError{Op: fmt.Sprintf("note %q", name), Reason: "name must consist of lower-case letters"}
-	}
-	return nil
-}
-
 // Reserve does the arithmetic for implementations of [Register.Reserve]. It returns that
 // method's result, and the marks to store in place of m.
 func (m Marks) Reserve(floor, step Marks) (from, raised Marks) {
@@ -267,7 +270,7 @@ var (
 
 // WriteNote implements [Notebook].
 func (r *MemoryRegister) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
-	if err := cmp.Or(CheckNoteName(name), ctx.Err()); err != nil {
+	if err := cmp.Or(argcheck.NoteName(name), ctx.Err()); err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -435,7 +438,7 @@ func (r *FileRegister) ReadNote(ctx context.Context, name string) (note json.Raw
 // notebookFile returns the file name for a note. It must not be one of the store's own files.
 func notebookFile(name string) (string, error) {
 	file := statekinds.NoteFile(name)
-	if err := CheckNoteName(name); err != nil {
+	if err := argcheck.NoteName(name); err != nil {
 		return "", err
 	}
 	if slices.Contains([]string{statekinds.RecordFile, statekinds.MarksFile, statekinds.CheckpointFile}, file) {

@@ -275,7 +275,7 @@ func (p *packPlan) removeOldFiles(ctx context.Context) error {
 	}
 	m := p.m
 	pack := func(ctx context.Context, s *session) error {
-		if !native(s) {
+		if !isNative(s) {
 			return nil
 		}
 		return s.storage.Pack(ctx, onlyOldFiles())

@@ -72,8 +72,8 @@ func (a *packAgreement) withoutLacking(finders []*session) ([]*session, error) {
 func (p *packPlan) firstCheck() packcheck.Before[*session] {
 	return packcheck.Before[*session]{
 		Env: p.m.env(), Through: p.through, Last: p.view.last, Rate: p.compareRate(), Meter: &p.status.meter,
-		IgnoreGarbage: p.req.GC && !p.m.cfg.Siblings.Any(), // another storage may keep the garbage alive
-		IgnoreOpaque:  !p.hasNatives(),                     // each backend finds its own garbage, and the pack makes them equal again
+		IgnoreGarbage: p.req.GC && !p.m.siblings.Any(), // another storage may keep the garbage alive
+		IgnoreOpaque:  !p.hasNatives(),                 // each backend finds its own garbage, and the pack makes them equal again
 	}
 }
 
@@ -299,7 +299,7 @@ func (c *packComparison) keepIntactInSync(ctx context.Context, sessions []*sessi
 func (c *packComparison) packedExternally(ctx context.Context, through TID) map[*session]bool {
 	external := make(map[*session]bool)
 	for s, lack := range c.lacks {
-		if native(s) { // no other process can open it
+		if isNative(s) { // no other process can open it
 			continue
 		}
 		horizon, err := s.storage.PackHorizon(ctx)

@@ -43,7 +43,7 @@ type packCut struct {
 func cutUnstaged(ctx context.Context, g *garbageSearch) (cut *packCut, err error) {
 	m := g.m
 	// Search the other storages in advance, because that takes too long to be done while commits are blocked.
-	if g.req.needsGarbage() && g.hasNatives() && m.cfg.Siblings.MustSearch() {
+	if g.req.needsGarbage() && g.hasNatives() && m.siblings.MustSearch() {
 		if err := g.find(ctx); err != nil {
 			return nil, err
 		}
@@ -93,7 +93,7 @@ func recordCut(ctx context.Context, g *garbageSearch) (*packCut, error) {
 	// The pack time and the garbage were chosen for native backends, non-native backends or both. A backend of a kind
 	// that the plan does not cover may have rejoined since.
 	for _, s := range v.sessions {
-		isPlannedKind := native(s) == g.hasNatives() || g.isMixed()
+		isPlannedKind := isNative(s) == g.hasNatives() || g.isMixed()
 		if !isPlannedKind {
 			return nil, &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.Name())}
 		}
@@ -166,15 +166,13 @@ func (c *packCut) rememberGarbage() {
 	m.removals.Add(&removals.Removal{Through: c.tid, Garbage: garbage}, m.now().Add(packMemory))
 }
 
-var _ removals.Remover = healthMonitor{}
-
 func (h healthMonitor) Removals() []*removals.Removal { return h.m.removals.Recent(h.m.now) }
 
 // startNonNative starts the packs of the non-native backends, and reports whether there are any. The caller
 // holds the commit slot.
 func (c *packCut) startNonNative(ctx context.Context) (started bool) {
 	for _, s := range c.sessions {
-		if native(s) {
+		if isNative(s) {
 			continue
 		}
 		started = true

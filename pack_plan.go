@@ -53,7 +53,7 @@ func (m *Mirror) limitToBackup(ctx context.Context, opts PackOptions) (*packRequ
 	need := min(opts.Through, v.last)
 	// A ZEO server also removes the later blobs of an object that was unreachable at the pack time,
 	// and only a native backend can detect such an object. Without a native backend, no earlier time is safe.
-	isUncheckedGC := opts.GC && !slices.ContainsFunc(v.sessions, native)
+	isUncheckedGC := opts.GC && !slices.ContainsFunc(v.sessions, isNative)
 	if isUncheckedGC {
 		need = v.last
 	}
@@ -136,7 +136,7 @@ func (p *packPlan) begin(ctx context.Context) error {
 	}
 	p.status.meter.Plan(metered, p.req.needsGarbage())
 	p.status.announce(func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
-	if !p.req.GC || m.cfg.Siblings.NoGC() || p.hasNatives() { // a native backend finds what ZEO servers would lose
+	if !p.req.GC || m.siblings.NoGC() || p.hasNatives() { // a native backend finds what ZEO servers would lose
 		return nil
 	}
 	if err := past.CheckPackTime(ctx, m, m.membership().PackHorizon, p.through); err != nil {
@@ -168,7 +168,7 @@ func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, not
 	case len(failed) > 0:
 		return nil, false, multi.Values(failed)
 	}
-	others := slices.DeleteFunc(slices.Clone(p.view.sessions), native)
+	others := slices.DeleteFunc(slices.Clone(p.view.sessions), isNative)
 	later, failed = compare.PackedLater(ctx, others, p.through, last)
 	for _, s := range others {
 		switch {
@@ -193,12 +193,12 @@ func (p *packPlan) eligibleFinders(ctx context.Context) (finders []*session, not
 	return nil, true, nil
 }
 
-// native reports whether s can pack by a garbage set that another backend has found.
-func native(s *session) bool {
+// isNative reports whether s can pack by a garbage set that another backend has found.
+func isNative(s *session) bool {
 	return s.replica.Supports(reflect.TypeFor[storage.GarbageFinder]())
 }
 
-func nonNative(s *session) bool { return !native(s) }
+func nonNative(s *session) bool { return !isNative(s) }
 
 // hasNonNative reports whether an in-sync or asynchronous backend collects its own garbage.
 func (m *Mirror) hasNonNative(v *view) bool {

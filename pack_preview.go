@@ -90,7 +90,7 @@ func estimateAt(ctx context.Context, s *guard.Storage, opts PackOptions) (_ Pack
 
 // canEstimate reports whether s can estimate a pack by a given garbage set.
 func canEstimate(s *session) bool {
-	return native(s) && Supports(s.storage, reflect.TypeFor[PackEstimator]())
+	return isNative(s) && Supports(s.storage, reflect.TypeFor[PackEstimator]())
 }
 
 var _ siblings.Previewer = healthMonitor{}
@@ -98,9 +98,9 @@ var _ siblings.Previewer = healthMonitor{}
 func (h healthMonitor) PreviewGarbage(ctx context.Context, through TID, unreached []OID) (siblings.Preview, error) {
 	sessions := h.m.view.Load().sessions
 	switch {
-	case !slices.ContainsFunc(sessions, native) && h.m.cfg.Siblings.NoGC():
+	case !slices.ContainsFunc(sessions, isNative) && h.m.siblings.NoGC():
 		return siblings.Preview{NoGC: true}, nil
-	case !slices.ContainsFunc(sessions, native):
+	case !slices.ContainsFunc(sessions, isNative):
 		return siblings.Preview{Garbage: unreached}, h.m.refuseUnsearched(ctx)
 	case h.m.refusesGarbage(ctx, sessions):
 		return siblings.Preview{NoGC: true}, nil
@@ -147,7 +147,7 @@ func (m *Mirror) previewSiblings(ctx context.Context, through TID, garbage []OID
 func (m *Mirror) withoutReferenced(
 	ctx context.Context, finders []*session, opts PackOptions, preview *siblings.Preview,
 ) (PackOptions, error) {
-	if !m.cfg.Siblings.MustSearch() || !opts.GC || opts.Decided {
+	if !m.siblings.MustSearch() || !opts.GC || opts.Decided {
 		return opts, nil
 	}
 	garbage, err := compare.Garbage(ctx, m.env(), finders, opts.Through)

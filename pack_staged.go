@@ -300,7 +300,7 @@ func (st *packStaging) switchAll(ctx context.Context) error {
 	for _, s := range cut.sessions {
 		staged := st.staged[s]
 		switch {
-		case !native(s) || st.results.failure(s) != nil: // nothing to switch
+		case !isNative(s) || st.results.failure(s) != nil: // nothing to switch
 		case staged == nil:
 			st.results.record(s, errors.New("backend rejoined during the pack and was not prepared"))
 		default:

@@ -30,6 +30,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/maintenance"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/notify"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
@@ -68,10 +69,11 @@ type Mirror struct {
 	healthLink  // for package zeoserver
 	privateLink //lint:ignore U1000 package config uses it through opening.Private
 	siblingsLink
-	txLink // for View and Transact
+	nativeLink // for View and Transact, and for an outer mirror
 
-	belowCodec bool         // a codec above the mirror may encode its records
-	disks      *turns.Disks // for its backends
+	belowCodec bool               // a codec above the mirror may encode its records
+	disks      *turns.Disks       // for its backends
+	siblings   *siblings.Siblings // nil unless a server has other storages
 
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
@@ -211,13 +213,10 @@ func newMirror(cfg Config, outer heal.Peers) *Mirror {
 		ended:  make(chan struct{}),
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
-	siblings.Attach(&m.siblingsLink, cfg.Siblings)
-	txlink.SetStamp(&m.txLink, m.packStamp)
-	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
-	txlink.SetBlobList(&m.txLink, m.listsBlob)
-	txlink.SetBlobFilter(&m.txLink, m, m.newBlobFilter)
-	txlink.SetPrompt(&m.txLink, m)
-	txlink.SetCopier(&m.txLink, m) // until a backend is opened that does not copy
+	m.siblings = siblings.Configured(&m.cfg)
+	siblings.Attach(&m.siblingsLink, m.siblings)
+	txlink.Set(m, m.txHooks(true)) // until a backend is opened that does not copy
+	native.Offer(m, native.Backend{Prompt: true})
 	m.cache = recordcache.New(cfg.CacheBytes)
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
@@ -308,7 +307,7 @@ func (m *Mirror) Close() error {
 	return errors.Join(err, m.close())
 }
 
-// CloseFirst implements health.Owner.
+// CloseFirst implements health.Local.
 func (h healthMonitor) CloseFirst(stop func() error) {
 	var once sync.Once
 	h.m.stopOwned = func() (err error) {
@@ -384,11 +383,6 @@ func (m *Mirror) rerank() {
 		m.view.Store(&v)
 	}
 }
-
-// OIDGap is how many oids a [Mirror] skips at each start, above the highest one stored. Clients
-// prefetch oids and keep them across a reconnection, and the server that had the database
-// before, such as runzeo, has left no record of those that it handed out.
-const OIDGap = 1 << 18
 
 // NewOIDs implements [Storage]. It never allocates an oid twice, regardless of which
 // backends join or leave.

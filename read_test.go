@@ -80,7 +80,7 @@ func TestUnevenlyPackedMirrorHasNoPackStamp(t *testing.T) {
 
 func TestMirrorHasNoPackStampIfAPackOfOneBackendCouldGoUnnoticed(t *testing.T) {
 	onScripts(t, "two backends", 1, []string{"1 1=a", "1 1=a"}, func(t *testing.T, m *scriptedMirror) {
-		txlink.SetStamp(txlink.Of(m.disks[1]), func() txlink.Stamp { return 0 })
+		txlink.Set(m.disks[1], txlink.Hooks{Stamp: func() txlink.Stamp { return 0 }})
 		if stamp := m.packStamp(); stamp != 0 {
 			t.Errorf("the stamp is %v", stamp)
 		}

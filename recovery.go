@@ -343,7 +343,7 @@ func (c *copier) align(ctx context.Context) (*alignedTarget, error) {
 func (r *recovery) newAlignment(source *session, last, horizon, targetHorizon TID) *alignment {
 	return &alignment{
 		Env: r.m.env(), Target: r.target, Source: source, Serving: r.sources.serving, IsProvenDamage: isProvenDamage,
-		Last: last, Horizon: horizon, TargetHorizon: targetHorizon, Native: native(r.target), Margin: packMargin,
+		Last: last, Horizon: horizon, TargetHorizon: targetHorizon, Native: isNative(r.target), Margin: packMargin,
 		TargetUnpacked: r.b.entry().Unpacked, SourceUnpacked: r.sources.AreUnpacked(),
 	}
 }

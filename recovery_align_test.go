@@ -47,7 +47,8 @@ func TestAlignmentRemovesAndToleratesOnlyGarbage(t *testing.T) {
 			m.disks[1].set(func(b *diskBehavior) { *b = c.onSource })
 			target, source, had := m.session(0), m.session(1), m.disks[0].has(7)
 			a := &alignment{Env: m.env(), Target: target, Source: source, Serving: func() []*session { return []*session{source} },
-				IsProvenDamage: isProvenDamage, Native: native(target), Last: scriptTID(5), Horizon: scriptTID(2), TargetHorizon: scriptTID(1),
+				IsProvenDamage: isProvenDamage, Native: isNative(target),
+				Last: scriptTID(5), Horizon: scriptTID(2), TargetHorizon: scriptTID(1),
 				TargetUnpacked: c.targetUnpacked, SourceUnpacked: c.sourceUnpacked}
 			var aligned alignedTarget
 			extra, err := a.Compare(t.Context())

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -414,7 +415,7 @@ func (c *copier) isFarBehind(ctx context.Context, source *session) bool {
 type byteCopy struct {
 	*copier
 	source  *session
-	after   logcopy.Prefix
+	after   native.Prefix
 	through TID
 	readErr error
 }
@@ -423,8 +424,8 @@ func (c *byteCopy) run(ctx context.Context) error {
 	m, name := c.m, c.b.cfg.Name
 	timeouts := m.tunables().Timeouts
 	appendBytes := func(ctx context.Context, target guard.Direct) (TID, error) {
-		pieces := func(yield func(logcopy.Piece) bool) { c.readErr = c.read(ctx, yield) }
-		return logcopy.ByteCopierOf(target.Storage()).AppendBytes(ctx, pieces)
+		pieces := func(yield func(native.Piece) bool) { c.readErr = c.read(ctx, yield) }
+		return native.Of(target.Storage()).Bytes.AppendBytes(ctx, pieces)
 	}
 	last, err := guard.Detach(ctx, c.target.replica, timeouts.Vote+timeouts.Read, resyncStalled, appendBytes)
 	if err != nil {
@@ -451,7 +452,7 @@ func (c *byteCopy) run(ctx context.Context) error {
 }
 
 // read yields the pieces of the source, with blobs from any backend (rule V9), and reports the progress.
-func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) error {
+func (c *byteCopy) read(ctx context.Context, yield func(native.Piece) bool) error {
 	lost := new(verify.BlobList)
 	defer c.m.ledger.addLost(lost)
 	noteLost := func(id compare.BlobID) { lost.Append(id) }
@@ -471,7 +472,7 @@ func (c *byteCopy) read(ctx context.Context, yield func(logcopy.Piece) bool) err
 			if !takesBlobs {
 				break
 			}
-			if !yield(logcopy.Piece{Record: c.credited(rec)}) {
+			if !yield(native.Piece{Record: c.credited(rec)}) {
 				break
 			}
 			continue

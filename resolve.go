@@ -59,7 +59,7 @@ type inDoubt struct {
 	// held, and are cleared by the transition that repairs the backends' states.
 	stopped atomic.Pointer[ContradictionError]
 	failing atomicError
-	// blocked is why the mirror's server forbids commits. See health.Blocker.
+	// blocked is why the mirror's server forbids commits. See health.Local.
 	blocked atomicError
 	// held is closed when the server no longer delays commits. It is usually nil.
 	held atomic.Pointer[<-chan struct{}]
@@ -368,7 +368,7 @@ type tail struct {
 	voter  voter
 	last   TID
 	digest compare.Digest
-	oid    OID // the backend's next oid, plus OIDGap at startup
+	oid    OID // the backend's next oid, plus limits.OIDGap at startup
 }
 
 // inSyncSessions returns the live sessions of the backends that the record lists as in sync, and
@@ -419,8 +419,8 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 			txn.Abort(context.WithoutCancel(ctx))
 			return t, err
 		}
-		if t.oid = oids[0]; starting && t.last != 0 && t.oid < MaxGivenOID-2*OIDGap {
-			t.oid += OIDGap
+		if t.oid = oids[0]; starting && t.last != 0 && t.oid < MaxGivenOID-2*limits.OIDGap {
+			t.oid += limits.OIDGap
 		}
 		return t, nil
 	}

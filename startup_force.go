@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -357,7 +358,7 @@ func (st *startup) overruleReplicas(ctx context.Context, next *membership, sourc
 // lostOIDs is the gap for its oids, enough for 64 of its starts after the last restored object.
 const (
 	lostTIDs = 2 * allocate.TIDStep
-	lostOIDs = 64 * OIDGap
+	lostOIDs = 64 * limits.OIDGap
 )
 
 // skipLostIDs prepares a first start on restored data for clients of a predecessor whose membership record and

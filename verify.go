@@ -221,7 +221,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		MaxFindings: cmp.Or(opts.MaxFindings, 1000), AcceptDamage: opts.AcceptDamage,
 	}
 	if !opts.NoReferences {
-		run.MaxObjects, run.Others = objgraph.LinksLimit, m.cfg.Siblings.Others(ctx)
+		run.MaxObjects, run.Others = objgraph.LinksLimit, m.siblings.Others(ctx)
 	}
 	if opts.Progress != nil {
 		run.Progress = func(r verify.Report) { opts.Progress(VerifyProgress(r.Progress)) }

@@ -102,7 +102,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		}
 		st := e.status()
 		c.mirrors.Collect(ch, name, st, backups)
-		c.mirrors.CollectFinishTimes(ch, name, health.FinishTimes(e.mirror))
+		c.mirrors.CollectFinishTimes(ch, name, health.LocalOf(e.mirror).FinishTimes())
 		for _, b := range st.Backends {
 			collect(ch, c.disk, e.monitor.Room(b.Name), labelValue(name), labelValue(b.Name))
 		}

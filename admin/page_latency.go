@@ -31,7 +31,7 @@ func histogramsOf(m *raidstorage.Mirror, served zeoserver.Status) (all []chartCo
 			{"Loads", times.Loads},
 		}
 	}
-	finishes := health.FinishTimes(m)
+	finishes := health.LocalOf(m).FinishTimes()
 	for _, name := range slices.Sorted(maps.Keys(finishes)) {
 		all = append(all, chartCounts{"Finish on " + plain(name), finishes[name]})
 	}

@@ -74,7 +74,7 @@ func (s *Server) failedReason() (why string) {
 			continue
 		}
 		why = fmt.Sprintf("mirror %s: failed: %s", name, plaintext.Line(st.Reason))
-		if st.Blocked == "" || !health.Of(e.mirror).(health.Blocker).IsBlocked() {
+		if st.Blocked == "" || !health.LocalOf(e.mirror).IsBlocked() {
 			return why
 		}
 		outdated = append(outdated, name)

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -114,7 +114,7 @@ func (c blobCopies) agreeOnOther() bool {
 // compareCopies compares a blob with its copy on each backend of the source.
 func (s *session) compareCopies(ctx context.Context, use blobUse) (all blobCopies) {
 	for i, n := 0, 1; i < n; i++ {
-		backend := &loadhint.Replica{Index: i, Unchecked: sumkeeper.Of(s.source.Storage) == nil}
+		backend := &loadhint.Replica{Index: i, Unchecked: native.Of(s.source.Storage).Sums == nil}
 		c, err := s.a.hashBlob(ctx, s.opener(use, backend), nil)
 		switch n = max(n, backend.Count); {
 		case errtype.Is[*storage.NotFoundError](err):

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
@@ -125,11 +126,15 @@ func (m *fickleMirror) OpenBlob(ctx context.Context, oid storage.OID, tid storag
 }
 
 type fickleMonitor struct {
-	health.Monitor
+	health.Local
 	m *fickleMirror
 }
 
 func (f fickleMonitor) Generation() generations.Generation { return *f.m.generation.Load() }
+
+func (f fickleMonitor) Salvage(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return f.m.Iterate(checksum.Salvaging(ctx), from, through)
+}
 
 func (f fickleMonitor) Replicas() map[string]storage.Storage {
 	all := make(map[string]storage.Storage)

@@ -114,7 +114,7 @@ func (o outline) differenceFrom(archived outline) (d difference) {
 // backendsOf returns the backends of a mirror by name, or else s itself.
 func backendsOf(s storage.Storage) map[string]storage.Storage {
 	_, isMirror := s.(mirror) // a wrapper must not be bypassed
-	if m, ok := health.Of(s).(health.Replicated); ok && isMirror {
+	if m := health.LocalOf(s); m != nil && isMirror {
 		return m.Replicas()
 	}
 	return map[string]storage.Storage{s.Name(): s}

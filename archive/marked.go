@@ -83,8 +83,8 @@ func logUntilDamage(ctx context.Context, s storage.Storage, from, through storag
 
 func salvagedLog(ctx context.Context, s storage.Storage, from, through storage.TID) transactions {
 	_, isMirror := s.(mirror) // a wrapper must not be bypassed
-	if salvager, ok := health.Of(s).(health.Salvager); ok && isMirror {
-		return salvager.Salvage(ctx, from, through)
+	if m := health.LocalOf(s); m != nil && isMirror {
+		return m.Salvage(ctx, from, through)
 	}
 	return s.Iterate(checksum.Salvaging(ctx), from, through)
 }

@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -109,7 +109,7 @@ func (s *session) isExplained(ctx context.Context, sv *survey, h *history) (bool
 // mayHavePacked reports whether a pack may have removed the transaction tid from s.
 func mayHavePacked(ctx context.Context, s storage.Storage, tid storage.TID) (bool, error) {
 	// The log does not show a pack that has removed its own last transactions.
-	if m, ok := health.Of(s).(interface{ PackHorizon() storage.TID }); ok && m.PackHorizon() >= tid {
+	if m := past.MirrorOf(s); m != nil && m.PackHorizon() >= tid {
 		return true, nil
 	}
 	_, packed, err := compare.FirstFrom(ctx, s, tid+1, storage.MaxTID)

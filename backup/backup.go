@@ -74,7 +74,7 @@ func Open(ctx context.Context, cfg raidstorage.Config, archivers map[string]*arc
 	}
 	host, _ := os.Hostname() // only for display
 	set.Start(mirror, host, 0)
-	health.Of(mirror).(health.Owner).CloseFirst(set.Close)
+	health.LocalOf(mirror).CloseFirst(set.Close)
 	return mirror, nil
 }
 

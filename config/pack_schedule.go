@@ -15,6 +15,8 @@ type (
 	// PackSchedule says when a mirror is packed (Calendar), how much history is kept (Retention), and how
 	// late a pack may start (Window). The zero value turns scheduled packs off.
 	PackSchedule = autopack.Schedule
+	// PackCalendar is the time of day and the days of a [PackSchedule].
+	PackCalendar = autopack.Calendar
 	// PackScheduler runs the scheduled packs of one mirror. Its method Status describes them.
 	PackScheduler = autopack.Scheduler
 )

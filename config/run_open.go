@@ -231,10 +231,10 @@ func (m *Mirror) standaloneOpener(name string, cfg raidstorage.Config, start ope
 }
 
 // skipPrefetchedOIDs does for a file outside a mirror what a mirror does at its start: see
-// [raidstorage.OIDGap]. Errors are left for the first client that needs an oid.
+// [limits.OIDGap]. Errors are left for the first client that needs an oid.
 func skipPrefetchedOIDs(ctx context.Context, s storage.Storage) {
 	if last, err := s.LastTID(ctx); err == nil && last != 0 {
-		_, _ = s.NewOIDs(ctx, raidstorage.OIDGap)
+		_, _ = s.NewOIDs(ctx, limits.OIDGap)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -137,7 +138,8 @@ func (o *Opened) mirrorOpener(c *Config, v Storage, k *Mirror, logger *slog.Logg
 		return nil, err
 	}
 	backupSet.Attach(&cfg)
-	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
+	siblings.Configure(&cfg, o.siblingsOf(v))
+	start.TempDirs = o.spools[v.Name].dirs
 	if o.term == nil {
 		return k.standaloneOpener(v.Name, cfg, start), nil
 	}

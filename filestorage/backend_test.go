@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 )
 
 func TestBackendCreatesNothingThatMustExist(t *testing.T) {
@@ -21,7 +21,7 @@ func TestBackendCreatesNothingThatMustExist(t *testing.T) {
 		t.Errorf("got backend %+v, want identity %q", b, want)
 	}
 	open := func(mustExist bool) error {
-		s, err := b.Open(storage.ForOpening(t.Context(), mustExist, func() {}))
+		s, err := b.Open(opening.ForMirror(t.Context(), mustExist, func() {}))
 		if err != nil {
 			return err
 		}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -36,7 +36,7 @@ func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
 			return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
 		})
 		must(err)
-		k := sumkeeper.Of(s).(*sumKeeper)
+		k := native.Of(s).Sums.(*sumKeeper)
 		k.refreshCount()
 		synctest.Wait()
 		count := k.blobs.count.Load()

@@ -29,7 +29,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -99,8 +99,8 @@ type byteWriter struct {
 	failure error
 }
 
-// AppendBytes implements logcopy.ByteCopier.
-func (c byteCopier) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (last storage.TID, err error) {
+// AppendBytes implements native.ByteCopier.
+func (c byteCopier) AppendBytes(ctx context.Context, pieces iter.Seq[native.Piece]) (last storage.TID, err error) {
 	s := c.s
 	if err := s.enter(); err != nil {
 		return 0, err
@@ -199,7 +199,7 @@ func (w *byteWriter) stageBlob(rec *storage.Record) error {
 }
 
 // append writes the bytes of p.
-func (w *byteWriter) append(p logcopy.Piece) (err error) {
+func (w *byteWriter) append(p native.Piece) (err error) {
 	s, starts := w.s, p.Pos == w.tail.End
 	switch {
 	case p.Pos != w.written: // rule V7
@@ -440,13 +440,13 @@ func (s *Storage) adoptFilled(ctx context.Context, summed int64) int64 {
 	}
 	defer f.Close() // only read
 	var p journaledPiece
-	buf, complete := make([]byte, logcopy.MaxPiece), summed
+	buf, complete := make([]byte, native.MaxPiece), summed
 	for r := bufio.NewReader(f); binary.Read(r, binary.BigEndian, &p) == nil; storage.StillOpening(ctx) {
 		end := p.Pos + int64(p.Size)
 		if end <= summed {
 			continue
 		}
-		follows := p.Pos <= summed && end <= s.end && p.Size <= logcopy.MaxPiece
+		follows := p.Pos <= summed && end <= s.end && p.Size <= native.MaxPiece
 		matches := follows && osfile.ReadFull(s.f.Raw(), buf[:p.Size], p.Pos) == nil && datafs.AddSum(0, buf[:p.Size]) == p.Sum
 		if !matches || s.f.Adopt(ctx, summed, end) != nil {
 			break

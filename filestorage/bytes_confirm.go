@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
@@ -71,7 +71,7 @@ func (r *logReader) rereadLog(c sumkeeper.Copy) (result sumkeeper.LogReread, err
 func (r *logReader) settleCopy(c sumkeeper.Copy, isSource bool) (settled bool, _ error) {
 	committed, _ := r.src.Committed()
 	own, err := r.prefix(c.End, c.Last)
-	isCopy := own == logcopy.Prefix(c)
+	isCopy := own == native.Prefix(c)
 	if err != nil || !isCopy || r.src.FirstUncovered(c.End, committed) < committed || r.src.HasReturnedDamage() {
 		return false, err
 	}

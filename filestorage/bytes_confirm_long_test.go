@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
@@ -14,7 +14,7 @@ import (
 func TestConfirmationSettlesOnlyTheLogThatWasCopied(t *testing.T) {
 	t.Parallel()
 	b := newByteSource(t, filestorage.Sync, 10, 20, 30)
-	copied, err := logcopy.ByteCopierOf(b.s).Prefix(t.Context())
+	copied, err := native.Of(b.s).Bytes.Prefix(t.Context())
 	b.must(err)
 	for _, isCopy := range []bool{true, false} {
 		target := newByteSource(t, filestorage.Sync, 10, 20, 30).s // as long, but with other tids
@@ -22,7 +22,7 @@ func TestConfirmationSettlesOnlyTheLogThatWasCopied(t *testing.T) {
 			target = b.open(t.TempDir(), filestorage.Sync, nil)
 			b.must(b.copyTo(target))
 		}
-		keeper := sumkeeper.Of(target)
+		keeper := native.Of(target).Sums
 		b.must(keeper.MarkTarget(t.Context()))
 		settled, err := keeper.SettleTarget(t.Context(), sumkeeper.Copy(copied))
 		b.must(err)

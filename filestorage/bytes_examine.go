@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +31,7 @@ type examiner struct {
 }
 
 // shouldExamine reports whether data without sums follows after, and an examination is the quickest way to copy it.
-func (b *byteReader) shouldExamine(after logcopy.Prefix) bool {
+func (b *byteReader) shouldExamine(after native.Prefix) bool {
 	if b.s.peers == nil || b.src.order.Load() != nil || after.End < datafs.MagicLen || !b.src.Coverage().UncomparedImport {
 		return false
 	}
@@ -47,7 +47,7 @@ func (b *byteReader) shouldExamine(after logcopy.Prefix) bool {
 }
 
 // examineAll yields the log that follows after, up to its first flaw.
-func (b *byteReader) examineAll(after logcopy.Prefix) error {
+func (b *byteReader) examineAll(after native.Prefix) error {
 	order, err := b.s.newLogReader(b.ctx)
 	if err != nil {
 		return err
@@ -61,7 +61,7 @@ func (b *byteReader) examineAll(after logcopy.Prefix) error {
 	b.sent = datafs.MagicLen
 	b.pos = datafs.MagicLen
 	b.tid = 0
-	if err := b.readUpTo(after.End); err != nil || (logcopy.Prefix{End: b.pos, Last: b.tid, Digest: x.skipped.Sum()}) != after {
+	if err := b.readUpTo(after.End); err != nil || (native.Prefix{End: b.pos, Last: b.tid, Digest: x.skipped.Sum()}) != after {
 		return err
 	}
 	x.skipped = nil

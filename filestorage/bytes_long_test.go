@@ -16,9 +16,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -68,12 +67,12 @@ func (b *byteSource) open(dir string, durability filestorage.Durability, wrap fu
 	return s
 }
 
-func (b *byteSource) copyTo(s *filestorage.Storage, edits ...func(*logcopy.Piece)) error {
-	target := logcopy.ByteCopierOf(s)
+func (b *byteSource) copyTo(s *filestorage.Storage, edits ...func(*native.Piece)) error {
+	target := native.Of(s).Bytes
 	prefix, err := target.Prefix(b.Context())
 	b.must(err)
-	_, err = target.AppendBytes(b.Context(), func(yield func(logcopy.Piece) bool) {
-		for p, err := range logcopy.ByteCopierOf(b.s).ReadBytes(b.Context(), prefix, storage.MaxTID) {
+	_, err = target.AppendBytes(b.Context(), func(yield func(native.Piece) bool) {
+		for p, err := range native.Of(b.s).Bytes.ReadBytes(b.Context(), prefix, storage.MaxTID) {
 			for _, edit := range edits {
 				edit(&p)
 			}
@@ -94,7 +93,7 @@ func (b *byteSource) resume(dir string) int {
 	if b.must(b.copyTo(s)); !bytes.Equal(b.contents(s), b.whole) {
 		b.Fatalf("the copy that resumed at %d differs", kept)
 	}
-	if c, _ := sumkeeper.Of(s).Coverage(b.Context()); c.Covered != c.Bytes || c.UncomparedImport {
+	if c, _ := native.Of(s).Sums.Coverage(b.Context()); c.Covered != c.Bytes || c.UncomparedImport {
 		b.Errorf("the copy that resumed at %d has the coverage %+v", kept, c)
 	}
 	for i, size := range b.sizes {
@@ -287,7 +286,7 @@ func TestByteCopyResumesAfterAFailedWrite(t *testing.T) {
 func TestByteCopyRefusesAChangedPiece(t *testing.T) {
 	t.Parallel()
 	b := newByteSource(t, filestorage.NoSync, 100, 100)
-	for _, edit := range []func(*logcopy.Piece){func(p *logcopy.Piece) { p.Data[120]++ }, func(p *logcopy.Piece) { p.Pos++ }} {
+	for _, edit := range []func(*native.Piece){func(p *native.Piece) { p.Data[120]++ }, func(p *native.Piece) { p.Pos++ }} {
 		s := b.open(t.TempDir(), filestorage.NoSync, nil)
 		if err := b.copyTo(s, edit); err == nil || len(b.contents(s)) != 4 {
 			t.Errorf("the target has %d bytes: %v", len(b.contents(s)), err)

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -26,21 +26,21 @@ const (
 	pieceBlobs = 16
 )
 
-// byteCopier keeps logcopy.ByteCopier out of the API of a Storage.
+// byteCopier keeps native.ByteCopier out of the API of a Storage.
 type byteCopier struct{ s *Storage }
 
-// Prefix implements logcopy.ByteCopier.
-func (c byteCopier) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+// Prefix implements native.ByteCopier.
+func (c byteCopier) Prefix(ctx context.Context) (native.Prefix, error) {
 	r, err := c.s.newLogReader(ctx)
 	if err != nil {
-		return logcopy.Prefix{}, err
+		return native.Prefix{}, err
 	}
 	defer r.close()
 	return r.prefix(r.end, r.last)
 }
 
 // prefix describes the log up to end, or returns the zero value if that cannot be part of a byte copy.
-func (r *logReader) prefix(end int64, last storage.TID) (p logcopy.Prefix, err error) {
+func (r *logReader) prefix(end int64, last storage.TID) (p native.Prefix, err error) {
 	covered := end == datafs.MagicLen || datafs.MagicLen < end && end <= r.end && r.src.FirstUncovered(0, end) == end
 	if !covered || r.s.peers == nil || r.src.order.Load() != nil {
 		return p, nil
@@ -53,16 +53,16 @@ func (r *logReader) prefix(end int64, last storage.TID) (p logcopy.Prefix, err e
 	return p, err
 }
 
-// ReadBytes implements logcopy.ByteCopier. It reads a piece while the caller writes the previous one.
-func (c byteCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
-	return func(yield func(logcopy.Piece, error) bool) {
+// ReadBytes implements native.ByteCopier. It reads a piece while the caller writes the previous one.
+func (c byteCopier) ReadBytes(ctx context.Context, after native.Prefix, through storage.TID) iter.Seq2[native.Piece, error] {
+	return func(yield func(native.Piece, error) bool) {
 		var reading sync.WaitGroup
 		defer reading.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		r, err := c.s.newLogReader(ctx)
 		if err != nil {
-			yield(logcopy.Piece{}, err)
+			yield(native.Piece{}, err)
 			return
 		}
 		b := byteReader{logReader: r, pieces: make(chan delivery), through: through, sent: after.End, pos: after.End, tid: after.Last}
@@ -73,7 +73,7 @@ func (c byteCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through
 		})
 		for next := range b.pieces {
 			for i := range next.blobs {
-				if !yield(logcopy.Piece{Record: &next.blobs[i]}, nil) {
+				if !yield(native.Piece{Record: &next.blobs[i]}, nil) {
 					return
 				}
 			}
@@ -82,7 +82,7 @@ func (c byteCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through
 			}
 		}
 		if err != nil && !errors.Is(err, errEndOfBytes) {
-			yield(logcopy.Piece{}, err)
+			yield(native.Piece{}, err)
 		}
 	}
 }
@@ -94,7 +94,7 @@ var errEndOfBytes = errors.New("end of the byte copy")
 // wait while they are copied.
 type delivery struct {
 	blobs []storage.Record
-	piece logcopy.Piece
+	piece native.Piece
 }
 
 // byteReader is the state of ReadBytes. The bytes from sent to pos are accepted transactions, and are in the window
@@ -115,7 +115,7 @@ type byteReader struct {
 	blobCount    int              // of those that have a file
 }
 
-func (b *byteReader) run(after logcopy.Prefix) error {
+func (b *byteReader) run(after native.Prefix) error {
 	if b.shouldExamine(after) {
 		return b.examineAll(after)
 	}
@@ -194,7 +194,7 @@ func (b *byteReader) load(n int64) error {
 
 // accept adds the transaction h with its blobs. It leaves a damaged one to a resync by records (rule V16).
 func (b *byteReader) accept(h datafs.TxnHeader) (intact bool, err error) {
-	large := h.Next()-h.Pos > logcopy.MaxPiece-2*logfile.BlockSize
+	large := h.Next()-h.Pos > native.MaxPiece-2*logfile.BlockSize
 	if large {
 		err = b.flush()
 		b.reclaim()
@@ -230,7 +230,7 @@ func (b *byteReader) accept(h datafs.TxnHeader) (intact bool, err error) {
 	return true, err
 }
 
-// findBlobs checks the structure of the transaction h, and returns its values of logcopy.Piece.Record.
+// findBlobs checks the structure of the transaction h, and returns its values of native.Piece.Record.
 func (b *byteReader) findBlobs(h *datafs.TxnHeader) (found []storage.Record, bad *datafs.Defect, err error) {
 	var rec datafs.RecordHeader
 	filter := b.filterAt(h.Pos)
@@ -273,8 +273,8 @@ func (b *byteReader) flush() error {
 		}
 		held := b.w.Buffered(b.sent)
 		end := min(b.pos, b.sent+int64(len(held)))
-		p := logcopy.Piece{Data: held[:end-b.sent]}
-		p.Extent = logcopy.Extent{Pos: b.sent, Left: b.end - end, Sum: datafs.AddSum(0, p.Data), Python2: b.s.python2.Load()}
+		p := native.Piece{Data: held[:end-b.sent]}
+		p.Extent = native.Extent{Pos: b.sent, Left: b.end - end, Sum: datafs.AddSum(0, p.Data), Python2: b.s.python2.Load()}
 		b.sent = end
 		if end == b.pos {
 			p.Last = b.tid
@@ -291,7 +291,7 @@ func (b *byteReader) flush() error {
 }
 
 // emit yields p, unless a read has returned bytes that fail their sum. The target would give them a valid one.
-func (b *byteReader) emit(p logcopy.Piece) error {
+func (b *byteReader) emit(p native.Piece) error {
 	if b.src.HasReturnedDamage() {
 		return errEndOfBytes
 	}

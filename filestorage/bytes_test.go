@@ -15,20 +15,20 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func prefixOfLog(l *logtest.Log) logcopy.Prefix {
-	prefix, err := logcopy.ByteCopierOf(l.Storage).Prefix(l.T.Context())
+func prefixOfLog(l *logtest.Log) native.Prefix {
+	prefix, err := native.Of(l.Storage).Bytes.Prefix(l.T.Context())
 	l.Must(err)
 	return prefix
 }
 
 // piecesFor returns what source offers to target, up to any error.
-func piecesFor(target, source *logtest.Log, through storage.TID) (pieces []logcopy.Piece) {
-	for p, err := range logcopy.ByteCopierOf(source.Storage).ReadBytes(source.T.Context(), prefixOfLog(target), through) {
+func piecesFor(target, source *logtest.Log, through storage.TID) (pieces []native.Piece) {
+	for p, err := range native.Of(source.Storage).Bytes.ReadBytes(source.T.Context(), prefixOfLog(target), through) {
 		if p.Data = bytes.Clone(p.Data); err == nil {
 			pieces = append(pieces, p)
 		}
@@ -36,8 +36,8 @@ func piecesFor(target, source *logtest.Log, through storage.TID) (pieces []logco
 	return pieces
 }
 
-func appendPieces(target *logtest.Log, pieces []logcopy.Piece) error {
-	_, err := logcopy.ByteCopierOf(target.Storage).AppendBytes(target.T.Context(), slices.Values(pieces))
+func appendPieces(target *logtest.Log, pieces []native.Piece) error {
+	_, err := native.Of(target.Storage).Bytes.AppendBytes(target.T.Context(), slices.Values(pieces))
 	return err
 }
 
@@ -110,13 +110,13 @@ func TestByteCopyContinuesNoOtherLog(t *testing.T) {
 
 func TestByteCopyAppendsNothingThatItCannotComplete(t *testing.T) {
 	t.Parallel()
-	for name, edit := range map[string]func(blob, txn *logcopy.Piece){
-		"unreachable blob": func(blob, _ *logcopy.Piece) {
+	for name, edit := range map[string]func(blob, txn *native.Piece){
+		"unreachable blob": func(blob, _ *native.Piece) {
 			blob.Record.OpenBlob = func(context.Context) (io.ReadCloser, error) { return nil, syscall.ECONNRESET }
 		},
-		"damaged in transit": func(_, txn *logcopy.Piece) { txn.Data[len(txn.Data)-10]++ },
-		"another offset":     func(_, txn *logcopy.Piece) { txn.Pos, txn.Last = 0, 0 },
-		"tid out of order": func(_, txn *logcopy.Piece) {
+		"damaged in transit": func(_, txn *native.Piece) { txn.Data[len(txn.Data)-10]++ },
+		"another offset":     func(_, txn *native.Piece) { txn.Pos, txn.Last = 0, 0 },
+		"tid out of order": func(_, txn *native.Piece) {
 			txn.Data = bytes.ReplaceAll(txn.Data, txn.Data[:8], append(make([]byte, 7), 1))
 			txn.Sum = datafs.AddSum(0, txn.Data)
 		},
@@ -202,11 +202,11 @@ func TestCopyIsNotSettledWhileAnyOfTheLogIsInDoubt(t *testing.T) {
 			l := logtest.New(t, filestorage.NoSync)
 			l.PutAccounts()
 			copied := sumkeeper.Copy(prefixOfLog(l))
-			l.Must(sumkeeper.Of(l.Storage).MarkTarget(t.Context()))
+			l.Must(native.Of(l.Storage).Sums.MarkTarget(t.Context()))
 			c.spoil(l)
-			settle := sumkeeper.Of(l.Storage).SettleTarget
+			settle := native.Of(l.Storage).Sums.SettleTarget
 			if c.isSource {
-				settle = sumkeeper.Of(l.Storage).SettleSource
+				settle = native.Of(l.Storage).Sums.SettleSource
 			}
 			if settled, err := settle(t.Context(), copied); settled || err != nil || !l.Coverage().UncomparedImport {
 				t.Errorf("settled: %t, %v", settled, err)

@@ -165,12 +165,12 @@ func (r *logReader) record(pos int64, h datafs.TxnHeader) (datafs.RecordHeader, 
 	return r.w.RecordAs(datafs.RecordHeader{Pos: pos, OID: rec.OID, TID: h.TID, Txn: h.Pos}, h.End())
 }
 
-// certifier keeps txlink.Certifier out of the API of a Storage.
+// certifier keeps native.Certifier out of the API of a Storage.
 type certifier struct{ s *Storage }
 
-// Certify implements txlink.Certifier.
-func (c certifier) Certify(ctx context.Context, tid uint64) error {
-	return c.s.declareIntact(ctx, storage.TID(tid))
+// Certify implements native.Certifier.
+func (c certifier) Certify(ctx context.Context, tid storage.TID) error {
+	return c.s.declareIntact(ctx, tid)
 }
 
 // declareIntact clears the damage mark of transaction tid, and recomputes its checksum. A crash

@@ -44,8 +44,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -126,7 +126,7 @@ type Options struct {
 type Storage struct {
 	siblingsLink
 	codecLink
-	txLink      // for View and Transact
+	nativeLink  // for mirrors, View and Transact
 	privateLink //lint:ignore U1000 the commands use it through opening.Private
 
 	data  *logfile.Log
@@ -166,8 +166,8 @@ type Storage struct {
 	closeErr error
 }
 
-// txLink is embedded under this name to keep the field unexported.
-type txLink = txlink.Link
+// nativeLink is embedded under this name to keep the field unexported.
+type nativeLink = native.Link
 
 // Name returns the path that was passed to [Open].
 func (s *Storage) Name() string { return s.path }

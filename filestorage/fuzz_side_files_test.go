@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -64,10 +64,10 @@ func withSideFiles(t testing.TB) (dir string, sides map[string][]byte) {
 	target, err := openInMirror(t, copyDir)
 	must(err)
 	target.SetDir(lastingJournal{filestorage.OSDir()})
-	prefix, err := logcopy.ByteCopierOf(target).Prefix(ctx)
+	prefix, err := native.Of(target).Bytes.Prefix(ctx)
 	must(err)
-	_, err = logcopy.ByteCopierOf(target).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
-		for p, err := range logcopy.ByteCopierOf(s).ReadBytes(ctx, prefix, storage.MaxTID) {
+	_, err = native.Of(target).Bytes.AppendBytes(ctx, func(yield func(native.Piece) bool) {
+		for p, err := range native.Of(s).Bytes.ReadBytes(ctx, prefix, storage.MaxTID) {
 			if must(err); !yield(p) {
 				return
 			}

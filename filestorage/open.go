@@ -27,7 +27,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -117,7 +116,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 		err = s.openBlobs(ctx, opts.BlobDir, s.end > datafs.MagicLen)
 	}
 	if err == nil {
-		s.offerBlobList(opts.BlobDir)
+		s.offerHooks(opts.BlobDir)
 		s.checkReads(s.f)
 		if s.readOnly {
 			return s, nil
@@ -155,18 +154,7 @@ func newStorage(path string, opts Options, data *logfile.Log) *Storage {
 		follower: follower{lock: make(chan struct{}, 1)},
 		closing:  make(chan struct{}), done: make(chan struct{}),
 	}
-	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
-		s.stamper.Renew()
-		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
-		s.sumKeeper.s = s
-		txlink.SetSumKeeper(&s.txLink, &s.sumKeeper)
-		txlink.SetByteCopier(&s.txLink, s, byteCopier{s})
-		txlink.SetPrompt(&s.txLink, s) // rule D2
-		txlink.SetBlobFilter(&s.txLink, s, func() txlink.BlobFilter { return s.blobs.NewLazyFilter() })
-		txlink.SetSavedBlobs(&s.txLink, func(from uint64) []string { return s.blobs.SavedDirs(storage.TID(from)) })
-	}
-	txlink.SetCopier(&s.txLink, s)
-	txlink.SetCertifier(&s.txLink, certifier{s})
+	s.offerNative()
 	if s.clock == nil {
 		s.clock = time.Now
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -229,7 +229,7 @@ func TestPackedFileIsUncomparedUnlessItsSourceWasChecked(t *testing.T) {
 	for name, s := range map[string]*filestorage.Storage{"checked": checked.Storage, "imported": imported.Storage, "unchecked": temp(t)} {
 		put(t, s, 0, "old")
 		pack(t, s, put(t, s, 0, "new"), false)
-		if c, err := sumkeeper.Of(s).Coverage(t.Context()); c.UncomparedImport != (name != "checked") || err != nil {
+		if c, err := native.Of(s).Sums.Coverage(t.Context()); c.UncomparedImport != (name != "checked") || err != nil {
 			t.Errorf("%s: the coverage is %+v, %v", name, c, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -39,7 +39,7 @@ func TestLoadOfRecordWithoutIntactCopyFails(t *testing.T) {
 	if err := l.Pack(t.Context(), pack); err == nil {
 		t.Error("a pack has given new sums to the damage")
 	}
-	l.Must(txlink.CertifierOf(l.Storage).Certify(t.Context(), uint64(rev.Serial)))
+	l.Must(native.Of(l.Storage).Certifier.Certify(t.Context(), rev.Serial))
 	l.WantData(1, "#irst balance")
 	l.Must(l.Pack(t.Context(), pack))
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
@@ -44,7 +45,7 @@ func readFrom(ctx context.Context, s *filestorage.Storage, from storage.TID) (ti
 func adoptAll(ctx context.Context, s *filestorage.Storage) (err error) {
 	a := sumkeeper.Verification{Agreed: true, Through: uint64(storage.MaxTID)}
 	for done := (sumkeeper.Progress{}); !done.Done && err == nil; {
-		done, err = sumkeeper.Of(s).AdoptVerified(ctx, a, done.Cursor)
+		done, err = native.Of(s).Sums.AdoptVerified(ctx, a, done.Cursor)
 	}
 	return err
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -26,7 +26,7 @@ func inPlaceChanges() map[string]inPlaceChange {
 			tid := serialOf(t, s, 1) + 1
 			meta := storage.Meta{TID: tid, Extension: checksum.MarkDamaged(uint64(tid), nil)}
 			finish(t, stageCopy(t, s, meta, storage.Record{OID: 2, Data: []byte("text")}))
-			return func() error { return txlink.CertifierOf[storage.Storage](s).Certify(t.Context(), uint64(tid)) }
+			return func() error { return native.Of(s).Certifier.Certify(t.Context(), tid) }
 		},
 	}
 }
@@ -179,7 +179,7 @@ func TestTransactionWithWrongPointersGetsNoNewChecksum(t *testing.T) {
 		content := read(t, s.Name())
 		damage(content[:end], offsetsOf(content).Records[2][0])
 		write(t, s.Name(), content)
-		if err := txlink.CertifierOf[storage.Storage](s).Certify(t.Context(), uint64(tid)); err == nil || !bytes.Equal(read(t, s.Name()), content) {
+		if err := native.Of(s).Certifier.Certify(t.Context(), tid); err == nil || !bytes.Equal(read(t, s.Name()), content) {
 			t.Errorf("%s: got %v, or the file has changed", name, err)
 		}
 	}
@@ -191,7 +191,7 @@ func TestOnlyTheChecksumOfACommitIsProof(t *testing.T) {
 	s := unindexed(t)
 	finish(t, stageCopy(t, s, storage.Meta{TID: 100}, storage.Record{OID: 1, Data: []byte("copied")}))
 	tid := put(t, s, 2, "committed")
-	succeed(t, txlink.CertifierOf[storage.Storage](s).Certify(t.Context(), uint64(tid)))
+	succeed(t, native.Of(s).Certifier.Certify(t.Context(), tid))
 	for tid, want := range map[storage.TID]storage.Proof{100: storage.ProofNone, tid - 1: storage.ProofNone, tid: storage.ProofRight} {
 		if got, err := s.Prove(t.Context(), tid, nil); got != want || err != nil {
 			t.Errorf("transaction %v has the proof %v (%v), want %v", tid, got, err, want)
@@ -205,7 +205,7 @@ func TestAcceptingOneTransactionOfALostBlockLeavesTheOthersDamaged(t *testing.T)
 	l.PutAccounts()
 	tids := transactionsIn(t, l.Storage)
 	l.Rot("second balance")
-	l.Must(txlink.CertifierOf[storage.Storage](l.Storage).Certify(t.Context(), uint64(tids[1])))
+	l.Must(native.Of(l.Storage).Certifier.Certify(t.Context(), tids[1]))
 	if first, second := markedAsDamaged(t, l.Storage, tids[1]), markedAsDamaged(t, l.Storage, tids[2]); first || !second {
 		t.Errorf("the accepted transaction is damaged: %v; the other: %v", first, second)
 	}
@@ -221,7 +221,7 @@ func TestAcceptingATransactionLeavesOtherDamageRepairable(t *testing.T) {
 	l.Rot("first balance")
 	l.Rot("accepted")
 	_, err := l.Contents()
-	l.Must(errors.Join(err, txlink.CertifierOf[storage.Storage](l.Storage).Certify(t.Context(), uint64(tid))))
+	l.Must(errors.Join(err, native.Of(l.Storage).Certifier.Certify(t.Context(), tid)))
 	l.Restart(func() { l.Copies = []*filestorage.Storage{other.Storage} })
 	l.WantData(1, "first balance")
 }
@@ -236,7 +236,7 @@ func TestChangeInPlaceTouchesOnlyWhatItNames(t *testing.T) {
 	write(t, s.Name(), content)
 	_, err := s.MendRecord(t.Context(), 2, tid, []byte("calance\x00"), []byte("balances"))
 	wantErr[*storage.InvalidError](t, err)
-	wantErr[*storage.NotFoundError](t, txlink.CertifierOf[storage.Storage](s).Certify(t.Context(), uint64(tid-1)))
+	wantErr[*storage.NotFoundError](t, native.Of(s).Certifier.Certify(t.Context(), tid-1))
 	if !bytes.Equal(read(t, s.Name()), content) {
 		t.Error("the file has changed")
 	}

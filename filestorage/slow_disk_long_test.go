@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -65,7 +66,7 @@ func TestLoadingALargeIndexReportsProgress(t *testing.T) {
 	t.Parallel()
 	reports := func(objects storage.OID) (n int) {
 		path := filepath.Join(t.TempDir(), "Data.fs")
-		for _, ctx := range []context.Context{t.Context(), storage.ForOpening(t.Context(), true, func() { n++ })} {
+		for _, ctx := range []context.Context{t.Context(), opening.ForMirror(t.Context(), true, func() { n++ })} {
 			s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
 			if err != nil {
 				t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -26,14 +27,14 @@ func newLogWithBlobDir(t *testing.T, durability filestorage.Durability) *logtest
 func adoptVerified(l *logtest.Log, v sumkeeper.Verification) {
 	for step := (sumkeeper.Progress{}); !step.Done; {
 		var err error
-		step, err = sumkeeper.Of(l.Storage).AdoptVerified(l.T.Context(), v, step.Cursor)
+		step, err = native.Of(l.Storage).Sums.AdoptVerified(l.T.Context(), v, step.Cursor)
 		l.Must(err)
 	}
 }
 
 // unsummedBlobs returns the objects whose blobs are not described by recorded sums.
 func unsummedBlobs(l *logtest.Log) (oids []uint64) {
-	page, err := sumkeeper.Of(l.Storage).ListBlobs(l.T.Context(), sumkeeper.BlobRange{Through: storage.MaxTID})
+	page, err := native.Of(l.Storage).Sums.ListBlobs(l.T.Context(), sumkeeper.BlobRange{Through: storage.MaxTID})
 	l.Must(err)
 	for _, blob := range page.Blobs {
 		if blob.Unsummed {
@@ -161,7 +162,7 @@ func TestOnlyAnOperatorsChoiceDropsTheSumsOfReplacedBlobs(t *testing.T) {
 		l := newLogWithBlobDir(t, filestorage.NoSync)
 		blob := filepath.Join(l.Opts.BlobDir, bushyPath(1, putBlob(t, l.Storage, 1, "complete")))
 		l.Restart(func() { remove(t, l.Path+".sums"); remove(t, blob); write(t, blob, []byte("cut")) })
-		l.Must(sumkeeper.Of(l.Storage).Trust(t.Context(), chosen))
+		l.Must(native.Of(l.Storage).Sums.Trust(t.Context(), chosen))
 		write(t, blob, []byte("complete"))
 		if dropped := len(unsummedBlobs(l)) > 0; dropped != chosen {
 			t.Errorf("chosen: %t, dropped: %t", chosen, dropped)

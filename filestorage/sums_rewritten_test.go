@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -161,7 +161,7 @@ func TestSumsFromBeforeAPackOrATruncationAreNotSaved(t *testing.T) {
 			testutil.Eventually(t, time.Minute, time.Millisecond, "the log to shrink", func() bool { return len(read(t, l.Path)) < before })
 			saved, _ = os.ReadFile(l.Path + ".sums")
 		}})
-		_ = sumkeeper.Of(l.Storage).MarkTarget(t.Context()) // it saves the sums
+		_ = native.Of(l.Storage).Sums.MarkTarget(t.Context()) // it saves the sums
 		change.Wait()
 		if now, _ := os.ReadFile(l.Path + ".sums"); !bytes.Equal(now, saved) {
 			t.Errorf("pack: %t; the outdated sums were installed", packs)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -37,17 +38,17 @@ type Storage struct {
 	// the same contract as filestorage.Options.References.
 	References func(record []byte) ([]storage.OID, error)
 
-	name   string
-	opened atomic.Pointer[handle]
-	txLink // for View and Transact
+	name       string
+	opened     atomic.Pointer[handle]
+	nativeLink // for mirrors, View and Transact
 	codecLink
 }
 
 // codecLink is embedded under this name to keep the field unexported.
 type codecLink = pickleref.CodecLink
 
-// txLink is embedded under this name to keep the field unexported.
-type txLink = txlink.Link
+// nativeLink is embedded under this name to keep the field unexported.
+type nativeLink = native.Link
 
 // handle is the opened state of a Storage.
 type handle struct {
@@ -143,8 +144,8 @@ func (s *Storage) handle() *handle {
 // open makes s a handle on db, unless it already has a database.
 func (s *Storage) open(db *database) {
 	if s.opened.CompareAndSwap(nil, newHandle(db, s.Clock)) {
-		txlink.SetStamp(&s.txLink, db.stamper.Stamp)
-		txlink.SetPrompt(&s.txLink, s)
+		txlink.Set(s, txlink.Hooks{Stamp: db.stamper.Stamp})
+		native.Offer(s, native.Backend{Prompt: true})
 	}
 }
 

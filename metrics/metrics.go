@@ -50,7 +50,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	c.set.Collect(ch, status.Name, status, backups)
-	c.set.CollectFinishTimes(ch, status.Name, health.FinishTimes(c.m))
+	c.set.CollectFinishTimes(ch, status.Name, health.LocalOf(c.m).FinishTimes())
 }
 
 // withWarning adds a warning about the whole mirror, unless it exists: a duplicate would fail the scrape.

@@ -64,13 +64,6 @@ func StillOpening(ctx context.Context) {
 	silence.Of(ctx).Report(0)
 }
 
-// ForOpening returns a context for calling [Backend.Open] on behalf of a mirror, as a host
-// does when it opens a backend for a mirror on another host. With this context, [MustExist]
-// returns exists, and [StillOpening] calls progress, which must not block.
-func ForOpening(ctx context.Context, exists bool, progress func()) context.Context {
-	return opening.WithMustExist(silence.ObserveWork(ctx, progress), exists)
-}
-
 // Role determines how a mirror uses a backend.
 type Role int
 

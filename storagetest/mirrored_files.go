@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,7 +50,7 @@ func (p *pair) probe() (lacks shortcomings) {
 
 // openAlone opens r as a stopped mirror would at its next start.
 func (p *pair) openAlone(r *replica) (storage.Storage, error) {
-	return r.backend.Open(storage.ForOpening(p.ctx, true, func() {}))
+	return r.backend.Open(opening.ForMirror(p.ctx, true, func() {}))
 }
 
 func (p *pair) lastTIDAlone(r *replica) (storage.TID, error) {

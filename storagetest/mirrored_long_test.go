@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -104,7 +105,7 @@ func TestMirroredSuiteNoticesThatLostFilesAreIgnored(t *testing.T) {
 		b := wrappedFile(func(f storage.Forwarder) storage.Storage { return unchecked{f} })(t, dir)
 		open := b.Open
 		b.Open = func(ctx context.Context) (storage.Storage, error) {
-			return open(storage.ForOpening(ctx, false, func() {}))
+			return open(opening.ForMirror(ctx, false, func() {}))
 		}
 		return b
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -25,7 +26,7 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
-	txLink      // queues for Transact, and no pack stamp: the server packs without notice
+	nativeLink  // queues for Transact, and no pack stamp: the server packs without notice
 	privateLink //lint:ignore U1000 package config uses it through opening.Private
 
 	opts       Options
@@ -92,10 +93,8 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 		opts: opts.withDefaults(), commit: make(chan struct{}, 1), stop: stop, closed: running.Done(),
 		reconnectNow: make(chan struct{}, 1), attempt: make(chan struct{}),
 	}
-	txlink.SetBlobRecordCheck(&s.txLink, s.checkBlobRecord)
-	if opts.SharedBlobDir == "" { // opening a file there ignores the context
-		txlink.SetPrompt(&s.txLink, s)
-	}
+	txlink.Set(s, txlink.Hooks{CheckBlobRecord: s.checkBlobRecord})
+	native.Offer(s, native.Backend{Prompt: opts.SharedBlobDir == ""}) // opening a file there ignores the context
 	s.opts.tap = gatewayproto.TapOf(ctx)
 	s.notifier.init()
 	s.oids.slot = make(chan struct{}, 1)
@@ -124,8 +123,8 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	return s, nil
 }
 
-// txLink is embedded under this name to keep the field unexported.
-type txLink = txlink.Link
+// nativeLink is embedded under this name to keep the field unexported.
+type nativeLink = native.Link
 
 // Name returns [Options.Name], or by default the addresses and the storage's
 // name.

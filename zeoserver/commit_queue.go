@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 )
 
 // commitQueue is the server's commit lock for one storage. It admits transactions in FIFO order.
@@ -248,7 +249,9 @@ const (
 // logMonitor is the [health.Monitor] of a storage that is not a mirror. It only logs warnings.
 type logMonitor struct{ logger *slog.Logger }
 
-func (logMonitor) Failed() bool { return false }
+func (logMonitor) Failed() bool                  { return false }
+func (logMonitor) Readable(string) bool          { return false }
+func (logMonitor) Removals() []*removals.Removal { return nil }
 
 func (l logMonitor) Warn(kind, message, hint string, _ time.Time) {
 	l.logger.Warn("warning raised", "kind", kind, "reason", message, "hint", hint)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/latency"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -69,8 +70,7 @@ func (s *stats) addLatencies(status *Status) {
 // can be personal data.
 func (t *txn) logIfSlow(tid storage.TID) {
 	st, times := t.c.store, &t.trace.times
-	_, exported := st.storage.(exportedBackend) // the leader logs the commit
-	if times.total <= slowCommit || exported {
+	if times.total <= slowCommit || native.Of(st.storage).Exported { // the leader logs the commits of an exported backend
 		return
 	}
 	suppressed, ok := st.slowCommits.admit(t.c.srv.cfg.Clock(), times.total)

@@ -364,10 +364,7 @@ func (st *servedStorage) fullState() gatewayproto.State {
 func (l *gatewayLink) sendStateLocked(state gatewayproto.State, always bool) {
 	st := l.feed.store
 	state.Horizon = max(state.Horizon, l.state.Horizon) // another sync may have overtaken this one
-	state.Python2, state.Replica = st.holdsPython2(), -1
-	if replicas, ok := st.health.(gatewayproto.Replicas); ok {
-		state.Replica = slices.IndexFunc(l.replicas, replicas.Readable)
-	}
+	state.Python2, state.Replica = st.holdsPython2(), slices.IndexFunc(l.replicas, st.health.Readable)
 	if always || state != l.state {
 		l.state = state
 		l.queue(zeowire.AsyncCall(gatewayproto.MethodState, gatewayproto.Encode(state)))

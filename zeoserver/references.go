@@ -61,13 +61,12 @@ func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
 
 // uncheckedRemovals returns the removals that may have happened after t began, and against which t has not been checked.
 func (t *txn) uncheckedRemovals() (unchecked []*removals.Removal) {
-	remover, ok := t.c.store.health.(removals.Remover)
 	isLogCopy := t.meta.TID != 0                 // the client copies a log, or is a mirror
 	readsNothing := t.references.newestRead == 0 // an undo, or new objects that nothing reaches
-	if !ok || isLogCopy || readsNothing {
+	if isLogCopy || readsNothing {
 		return nil
 	}
-	for _, r := range remover.Removals() {
+	for _, r := range t.c.store.health.Removals() {
 		if t.references.newestRead <= r.Through && !slices.Contains(t.references.passed, r) {
 			unchecked = append(unchecked, r)
 		}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -310,7 +309,7 @@ func TestOldRemovalsAreForgotten(t *testing.T) {
 		want  int
 	}{{0, 2}, {2, 1}, {25, 0}} {
 		s.elapsed.Store(int64(step.hours * time.Hour))
-		if got := len(health.Of(s).(removals.Remover).Removals()); got != step.want {
+		if got := len(health.Of(s).Removals()); got != step.want {
 			t.Errorf("%d removals after %d hours, want %d", got, step.hours, step.want)
 		}
 	}

@@ -75,7 +75,7 @@ func TestManualFindsWhyTheSiteWasSlow(t *testing.T) {
 
 		m.Backend("second").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Delay: 3 * time.Second, Times: 1})
 		slowDisk := one.commit(write{5, 0, "small"})
-		times := health.FinishTimes(m.Mirror)
+		times := health.LocalOf(m.Mirror).FinishTimes()
 		if first, second := times["first"].Quantile(0.99), times["second"].Quantile(0.99); first > time.Millisecond || second < 2*time.Second {
 			t.Errorf("the backends' 99th percentiles are %v and %v, want only the second to be slow", first, second)
 		}

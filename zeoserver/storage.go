@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -76,7 +77,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	early := &ticket{} // holds back notifications during startup
 	st.publisher.pending = append(st.publisher.pending, early)
-	m, mirrored := st.health.(health.DirectNotifier)
+	m, mirrored := st.health.(health.Local)
 	n, err := storage.Can[storage.Notifier](s)
 	if err != nil && mirrored { // it also reports the direct commits whose outcome was unknown at first
 		n, err = m, nil
@@ -100,7 +101,8 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	refillCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if _, exported := s.(exportedBackend); exported {
+	if native.Of(s).Exported {
+		// The leader of a cluster is rarely behind, and must not wait for a refill, which reads the last transaction however large it is.
 		queue.reset(last)
 	} else if leader, ok := s.(gatewayproto.QueueSource); !ok || !queue.adopt(leader.Recent(refillCtx, last)) {
 		err = queue.refill(ctx, s, last, timeout)
@@ -118,10 +120,6 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	return st, nil
 }
-
-// exportedBackend is a storage that is served to the leader of a cluster. That client is rarely
-// behind, and must not wait for a refill, which reads the last transaction however large it is.
-type exportedBackend interface{ ExportedToLeader() }
 
 // committer identifies the server's commits to a mirror, which does not report them back. A gateway
 // subscribes in the server's place.

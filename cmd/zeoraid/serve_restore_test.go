@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -107,7 +108,7 @@ func TestEmptyServerRestoresItselfAndContinuesTheArchive(t *testing.T) {
 		s, stop := serveMachine(t, dir)
 		wantOne(t, s.zeo, archivedOID+oid, tid)
 		awaitCommitAfter(t, s.zeo, lost)
-		if oids, err := client(t, s.zeo).NewOIDs(t.Context(), 1); err != nil || oids[0] < raidstorage.OIDGap {
+		if oids, err := client(t, s.zeo).NewOIDs(t.Context(), 1); err != nil || oids[0] < limits.OIDGap {
 			t.Errorf("new oids %v (%v) may be held by clients of the lost server", oids, err)
 		}
 		tid = commitOne(t, s.zeo, archivedOID+oid+1)

@@ -3,7 +3,7 @@ package compat
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
@@ -50,21 +50,21 @@ func markTarget(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, erro
 	return adopted{Done: true}, k.MarkTarget(ctx)
 }
 
-func rereadLog(p logcopy.Prefix) sumsCall {
+func rereadLog(p native.Prefix) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		read, err := k.RereadLog(ctx, sumkeeper.Copy(p))
 		return adopted{Cursor: read.Cursor, Bytes: read.Bytes, Done: read.Done, Equal: read.Equal}, err
 	}
 }
 
-func rereadBlobs(p logcopy.Prefix, blobs ...sumkeeper.BlobDigest) sumsCall {
+func rereadBlobs(p native.Prefix, blobs ...sumkeeper.BlobDigest) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		read, err := k.RereadBlobs(ctx, sumkeeper.Copy(p), blobs)
 		return adopted{Cursor: read.Count, Bytes: read.Bytes, Equal: read.Equal}, err
 	}
 }
 
-func settle(method func(sumkeeper.Keeper, context.Context, sumkeeper.Copy) (bool, error), p logcopy.Prefix) sumsCall {
+func settle(method func(sumkeeper.Keeper, context.Context, sumkeeper.Copy) (bool, error), p native.Prefix) sumsCall {
 	return func(ctx context.Context, k sumkeeper.Keeper, _ int64) (adopted, error) {
 		settled, err := method(k, ctx, sumkeeper.Copy(p))
 		return adopted{Done: true, Equal: settled}, err

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -132,7 +132,7 @@ func (l *adoptionListing) confirmCopy() {
 	target.call("mark target", markTarget)
 	target.listState("mark target")
 	copyBytes(t, target.s, source.s)
-	prefix, err := target.s.(logcopy.ByteCopier).Prefix(ctx)
+	prefix, err := target.s.(native.ByteCopier).Prefix(ctx)
 	must(t, err)
 	other := prefix
 	other.Digest[0]++

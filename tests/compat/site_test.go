@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -60,7 +61,7 @@ func TestNotesOfALeader(t *testing.T) {
 		dir := t.TempDir()
 		must(t, os.CopyFS(dir+"/a", os.DirFS(filepath.Dir(path))))
 		// The recorded mark is within the gap that every start leaves, so it is raised.
-		const reserved = 10 * raidstorage.OIDGap
+		const reserved = 10 * limits.OIDGap
 		var notes json.RawMessage
 		must(t, statefile.Read(path, &notes))
 		notes = regexp.MustCompile(`"oid": ?\d+`).ReplaceAll(notes, fmt.Appendf(nil, `"oid": %d`, reserved))

@@ -22,8 +22,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -79,7 +79,7 @@ func TestMaintenanceProtocol(t *testing.T) {
 	for _, err := range s.Iterate(checksum.Salvaging(ctx), 0, raidstorage.MaxTID) {
 		must(t, err)
 	}
-	must(t, s.(txlink.Certifier).Certify(ctx, 200))
+	must(t, s.(native.Certifier).Certify(ctx, 200))
 	keep(t, "maintenance-wire", only(`^(append|scan inventory|certify|leader got)|Salvage|NAME (saved|certify)$`, streamListing(t, wire)))
 }
 

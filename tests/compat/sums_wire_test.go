@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
@@ -32,7 +32,7 @@ func TestByteCopyProtocol(t *testing.T) {
 	streamLog(t, source, log)
 
 	empty, last := copyBytes(t, target, source)
-	whole, err := source.(logcopy.ByteCopier).Prefix(ctx)
+	whole, err := source.(native.ByteCopier).Prefix(ctx)
 	must(t, err)
 	wire.decoded("leader got the copy", empty, last, whole)
 	same(t, "the copy", contents(t, target), contents(t, log))
@@ -64,13 +64,13 @@ func TestByteCopyProtocol(t *testing.T) {
 }
 
 // copyBytes copies source up to transaction 400. It returns the prefix of target before that, and its last tid afterwards.
-func copyBytes(t *testing.T, target, source raidstorage.Storage) (logcopy.Prefix, raidstorage.TID) {
+func copyBytes(t *testing.T, target, source raidstorage.Storage) (native.Prefix, raidstorage.TID) {
 	t.Helper()
 	ctx := t.Context()
-	before, err := target.(logcopy.ByteCopier).Prefix(ctx)
+	before, err := target.(native.ByteCopier).Prefix(ctx)
 	must(t, err)
-	last, err := target.(logcopy.ByteCopier).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
-		for piece, err := range source.(logcopy.ByteCopier).ReadBytes(ctx, before, 400) {
+	last, err := target.(native.ByteCopier).AppendBytes(ctx, func(yield func(native.Piece) bool) {
+		for piece, err := range source.(native.ByteCopier).ReadBytes(ctx, before, 400) {
 			if must(t, err); !yield(piece) {
 				return
 			}

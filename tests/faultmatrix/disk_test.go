@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -204,7 +205,7 @@ type fileConnection struct {
 	mirrorfixture.GatedCopier
 }
 
-func (c *connection) IsPrompt() bool { return c.d.prompt }
+func (c *connection) Traits() native.Traits { return native.Traits{Prompt: c.d.prompt} }
 
 func (c *connection) Supports(capability reflect.Type) bool {
 	switch capability {

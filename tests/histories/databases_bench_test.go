@@ -107,7 +107,7 @@ func openWithSibling(b *testing.B, main string, n storage.OID, foreign func(stor
 	open := func(name string, files ...string) *raidstorage.Mirror {
 		cfg := raidstorage.Config{Name: name, Membership: new(raidstorage.MemoryRegister)}
 		if joined {
-			cfg.Siblings = set.Of(name)
+			siblings.Configure(&cfg, set.Of(name))
 		}
 		for _, file := range files {
 			cfg.Backends = append(cfg.Backends, filestorage.Backend(file, filepath.Join(dir, file), filestorage.Options{PackDropOld: true}))

@@ -128,8 +128,9 @@ func (r *dbRun) start() {
 	for _, d := range r.dbs {
 		d.unavailable = false
 		d.cutOff.Store(false)
-		if d.Config.Siblings = set.Of(d.String()); d == r.absent {
-			d.Config.Siblings = nil
+		siblings.Configure(&d.Config, set.Of(d.String()))
+		if d == r.absent {
+			siblings.Configure(&d.Config, nil)
 		}
 		if d.mirror = d.Start(); d != r.absent {
 			storages[d.String()] = d.mirror

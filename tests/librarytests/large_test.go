@@ -71,7 +71,7 @@ func TestServerReusesTheMemoryOfLargeRecordsUnlessTheStorageKeepsIt(t *testing.T
 		if hasCache {
 			served.cache = map[storage.OID]storage.Revision{}
 		} else {
-			txlink.SetCopier(&served.Link, served)
+			txlink.Set(served, txlink.Hooks{Copies: true})
 		}
 		s := &site{t: t, dir: testutil.ShortDir(t)}
 		t.Cleanup(s.stop)

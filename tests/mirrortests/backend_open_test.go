@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
@@ -182,11 +183,11 @@ func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 func TestForOpeningForwardsRequirementsAndProgress(t *testing.T) {
 	t.Parallel()
 	var inner, outer int
-	ctx := raidstorage.ForOpening(t.Context(), true, func() { outer++ })
+	ctx := opening.ForMirror(t.Context(), true, func() { outer++ })
 	if !raidstorage.MustExist(ctx) {
 		t.Error("the storage need not exist")
 	}
-	ctx, cancel := context.WithCancel(raidstorage.ForOpening(ctx, false, func() { inner++ }))
+	ctx, cancel := context.WithCancel(opening.ForMirror(ctx, false, func() { inner++ }))
 	defer cancel()
 	if raidstorage.MustExist(ctx) {
 		t.Error("the storage must exist")

@@ -21,9 +21,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -82,7 +81,7 @@ func (f *firstFill) fillByBothMethods() (byRecords, asBytes error) {
 	}
 	s, err := mirrorfixture.Unchecked(backends[2]).Open(f.t.Context())
 	wantSame(f.t, "open", err, nil)
-	prefix, err := logcopy.ByteCopierOf(s).Prefix(f.t.Context())
+	prefix, err := native.Of(s).Bytes.Prefix(f.t.Context())
 	wantSame(f.t, "close", errors.Join(err, s.Close()), nil)
 	wantSame(f.t, "an unchecked backend accepts bytes", prefix.End > 0, false)
 
@@ -255,7 +254,7 @@ func TestCanceledFirstFillLeavesItsTargetUncompared(t *testing.T) {
 		wantSame(t, "canceled", errors.Is(f.m.Recover(ctx, "b2"), context.Canceled), true)
 		letPass(time.Second)
 		target := (&byteFill{disks: f.disks}).alone(1)
-		coverage, _ := sumkeeper.Of(target).Coverage(t.Context())
+		coverage, _ := native.Of(target).Sums.Coverage(t.Context())
 		wantSame(t, "uncompared", coverage.UncomparedImport, true)
 	})
 }

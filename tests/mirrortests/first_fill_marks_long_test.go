@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -36,7 +37,7 @@ func TestFirstFillWhoseBlobsCannotBeListedIsNotConfirmedByItsLog(t *testing.T) {
 			onFirstFill(t, 2, func(t *testing.T, f *firstFill) {
 				f.wrapBackend(1, func(s storage.Storage) storage.Storage {
 					copier := mirrorfixture.GatedCopier{File: s, Gate: func(context.Context) error { return nil }}
-					return unlistedBlobs{s.(*filestorage.Storage), sumkeeper.Of(s), copier}
+					return unlistedBlobs{s.(*filestorage.Storage), native.Of(s).Sums, copier}
 				})
 				target := f.cfg.Backends[1]
 				f.cfg.AutoRecover, f.cfg.Backends = raidstorage.AutoRecoverOff, f.cfg.Backends[:1]

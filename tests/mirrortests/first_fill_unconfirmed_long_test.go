@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 )
 
 // holds reports whether the log or a blob of backend i contains text.
@@ -32,7 +32,7 @@ func (f *firstFill) wantUnconfirmed(names string) {
 // wantMark stops the mirror, and checks whether backend i counts as uncompared.
 func (f *firstFill) wantMark(i int, want bool) {
 	f.t.Helper()
-	coverage, _ := sumkeeper.Of((&byteFill{disks: f.disks}).alone(i)).Coverage(f.t.Context())
+	coverage, _ := native.Of((&byteFill{disks: f.disks}).alone(i)).Sums.Coverage(f.t.Context())
 	wantSame(f.t, "uncompared", coverage.UncomparedImport, want)
 }
 

@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -406,7 +406,9 @@ func (slowListing) CheckFiles(context.Context) error { return nil }
 func TestForcedStartWithManyBlobsKeepsTheOtherBackend(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.fillDocuments()
-		d.wrapBackend(1, func(s storage.Storage) storage.Storage { return slowListing{s.(*filestorage.Storage), sumkeeper.Of(s)} })
+		d.wrapBackend(1, func(s storage.Storage) storage.Storage {
+			return slowListing{s.(*filestorage.Storage), native.Of(s).Sums}
+		})
 		d.forceAndWant("b1", false)
 	})
 }
@@ -531,7 +533,12 @@ func TestCopyPrefersAComparedBackendToOneWithSums(t *testing.T) {
 	onCheckedFiles(t, 2, func(t *testing.T, d *disks) {
 		d.fillDocuments()
 		d.importDocuments(0)
-		d.wrapBackend(0, func(s storage.Storage) storage.Storage { txlink.SetSumKeeper(txlink.Of(s), nil); return s })
+		d.wrapBackend(0, func(s storage.Storage) storage.Storage {
+			withoutSums := native.Of(s)
+			withoutSums.Sums = nil
+			native.Offer(s.(native.Linked), withoutSums)
+			return s
+		})
 		d.cfg.Backends[0].Identity = "another ZEO server"
 		d.forceAndWant("b1", true)
 		wantSame(t, "resync", errors.Join(d.m.Add(t.Context(), d.emptyBackend("b3")), d.m.Recover(t.Context(), "b3")), nil)

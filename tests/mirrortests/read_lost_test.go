@@ -51,7 +51,7 @@ func TestMarkedCopyIsServedOnlyAfterAcceptance(t *testing.T) {
 	t.Parallel()
 	b := newLostBank(t)
 	b.wantLoadsFail()
-	if health.Of(b.m).(interface{ Readable(string) bool }).Readable("b2") {
+	if health.Of(b.m).Readable("b2") {
 		t.Error("a standby would load from the marked copy")
 	}
 	b.restart()

@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
-	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -55,7 +54,7 @@ func (f *firstFill) wantRightPages(readable string) {
 	}
 	var names []string
 	for i := range f.dirs {
-		if name := mirrorfixture.Name(i); health.Of(f.m).(gatewayproto.Replicas).Readable(name) {
+		if name := mirrorfixture.Name(i); health.Of(f.m).Readable(name) {
 			names = append(names, name)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
@@ -112,7 +113,7 @@ func TestByteCopyResumesAndNeedsNoComparison(t *testing.T) {
 		f.wantFilled(true)
 		wantSame(t, "blobs", len(f.blobFiles(1)), 1)
 		size := int64(len(f.contents(0)))
-		coverage, _ := sumkeeper.Of(f.alone(1)).Coverage(t.Context())
+		coverage, _ := native.Of(f.alone(1)).Sums.Coverage(t.Context())
 		wantSame(t, "coverage", coverage, sumkeeper.Coverage{Bytes: size, Covered: size})
 	})
 }

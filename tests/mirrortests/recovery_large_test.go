@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -70,7 +71,7 @@ func TestStartupReportsProgressWhileCopyingALargeTransaction(t *testing.T) {
 		w.many(w.Disks[0], 1000)
 		w.slow(mirrorfixture.VoteTimeout / 100)
 		last, longest := time.Now(), time.Duration(0)
-		m, err := raidstorage.Open(raidstorage.ForOpening(t.Context(), true, func() {
+		m, err := raidstorage.Open(opening.ForMirror(t.Context(), true, func() {
 			longest, last = max(longest, time.Since(last)), time.Now()
 		}), w.Config)
 		if err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
@@ -178,7 +179,7 @@ func (l *Log) WantDamaged(oid storage.OID, want string) storage.Revision {
 
 // Coverage returns how much of the log has sums.
 func (l *Log) Coverage() sumkeeper.Coverage {
-	c, err := sumkeeper.Of(l.Storage).Coverage(l.T.Context())
+	c, err := native.Of(l.Storage).Sums.Coverage(l.T.Context())
 	l.Must(err)
 	return c
 }
@@ -188,7 +189,7 @@ func (l *Log) Adopt(a sumkeeper.Verification) {
 	a.Through = uint64(storage.MaxTID)
 	for done := (sumkeeper.Progress{}); !done.Done; {
 		var err error
-		done, err = sumkeeper.Of(l.Storage).AdoptVerified(l.T.Context(), a, done.Cursor)
+		done, err = native.Of(l.Storage).Sums.AdoptVerified(l.T.Context(), a, done.Cursor)
 		l.Must(err)
 	}
 }

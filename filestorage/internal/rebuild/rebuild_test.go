@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -84,7 +84,7 @@ func TestDamageWithoutAnIntactCopyIsCopiedButNeverHidden(t *testing.T) {
 			t.Fatalf("pack before object %v is accepted: %v", oid, err)
 		}
 		history, err := l.History(t.Context(), oid, 2)
-		l.Must(errors.Join(err, txlink.CertifierOf[storage.Storage](l.Storage).Certify(t.Context(), uint64(history[len(history)-1].TID))))
+		l.Must(errors.Join(err, native.Of(l.Storage).Certifier.Certify(t.Context(), history[len(history)-1].TID)))
 	}
 	sums := filefixture.Read(t, l.Path+".sums") // as a crash leaves them
 	l.Restart(func() { l.Must(os.WriteFile(l.Path+".sums", sums, 0o600)) })
@@ -105,7 +105,7 @@ func acceptOnEach(t *testing.T) {
 	rev := both[0].WantDamaged(1, "#irst balance")
 	both[1].WantDamaged(1, "#irst balance")
 	for _, s := range both {
-		s.Must(txlink.CertifierOf[storage.Storage](s.Storage).Certify(t.Context(), uint64(rev.Serial)))
+		s.Must(native.Of(s.Storage).Certifier.Certify(t.Context(), rev.Serial))
 		s.Faults = nil
 		if s.WantData(1, "#irst balance"); len(s.Faults) > 0 {
 			t.Errorf("faults: %v", s.Faults)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -161,7 +162,7 @@ func TestStillOpeningPostponesEveryEnclosingTimeout(t *testing.T) {
 
 func TestWaitingForABusyServerIsNoProgressOfATakeover(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		ctx := storage.ForOpening(t.Context(), false, func() { t.Error("progress was reported") })
+		ctx := opening.ForMirror(t.Context(), false, func() { t.Error("progress was reported") })
 		p := deadline.ReadPolicy(10*time.Second, busyRemote{until: time.Now().Add(time.Minute)})
 		if err := deadline.Do(ctx, p, hang); err == nil {
 			t.Error("the call succeeded")

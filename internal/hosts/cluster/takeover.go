@@ -13,6 +13,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -34,7 +35,7 @@ func (e *StalledError) Error() string { return "takeover stalled: " + e.Reason }
 
 // leadContext returns the context of Config.Lead, which records progress.
 func (t *Tenure) leadContext() context.Context {
-	return storage.ForOpening(t.ctx, storage.MustExist(t.ctx), func() { t.progress.Store(int64(time.Since(t.since))) })
+	return opening.ForMirror(t.ctx, storage.MustExist(t.ctx), func() { t.progress.Store(int64(time.Since(t.since))) })
 }
 
 // checkStalled returns an error if the takeover, or the shutdown after a step-down, has stalled.

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 )
 
 // register is the membership store of a mirror for one term.
@@ -151,7 +152,7 @@ func (r *register) Noted(ctx context.Context) (n raidstorage.Note, err error) {
 
 // WriteNote implements raidstorage.Notebook.
 func (r *register) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
-	if err := raidstorage.CheckNoteName(name); err != nil {
+	if err := argcheck.NoteName(name); err != nil {
 		return err
 	}
 	return r.term.update(ctx, r.prefix+"notes/"+name, func(keyValue) ([]byte, error) { return json.Marshal(note) })
@@ -159,7 +160,7 @@ func (r *register) WriteNote(ctx context.Context, name string, note json.RawMess
 
 // ReadNote implements raidstorage.Notebook.
 func (r *register) ReadNote(ctx context.Context, name string) (note json.RawMessage, err error) {
-	if err := raidstorage.CheckNoteName(name); err != nil {
+	if err := argcheck.NoteName(name); err != nil {
 		return nil, err
 	}
 	err = r.load(ctx, r.prefix+"notes/"+name, &note)

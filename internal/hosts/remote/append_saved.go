@@ -12,7 +12,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -119,7 +119,7 @@ type summedFile struct {
 func (a *appendCall) listSaved(from storage.TID) error {
 	s, progress := &a.saved, func() { a.progress.Report(0) }
 	if s.through == 0 || from <= s.through { // the log may have been set aside again
-		s.dirs, s.rest = txlink.SavedBlobs(txlink.Of(a.session.storage), uint64(from)), nil
+		s.dirs, s.rest = native.Of(a.session.storage).SavedDirs(from), nil
 		for _, dir := range s.dirs {
 			blobdir.Walk(dir, func(name blobdir.Name) bool {
 				progress()

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -72,7 +72,7 @@ func TestReplacedBlobDirectoryOfAnotherHostIsRefilled(t *testing.T) {
 
 type gatedHost struct {
 	storage.Forwarder
-	logcopy.ByteCopier
+	native.ByteCopier
 }
 
 func TestResumedFillOfAnotherHostRestoresDeletedBlobs(t *testing.T) {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This file carries logcopy.ByteCopier between hosts. Pieces (bytes_wire.go) reach the leader as in stream.go, and
+// This file carries native.ByteCopier between hosts. Pieces (bytes_wire.go) reach the leader as in stream.go, and
 // leave it as in append.go.
 const (
 	capBytes = "bytes"
@@ -22,43 +22,43 @@ const (
 )
 
 var (
-	_ logcopy.ByteCopier = (*client)(nil)
-	_ logcopy.ByteCopier = (*session)(nil)
+	_ native.ByteCopier = (*client)(nil)
+	_ native.ByteCopier = (*session)(nil)
 )
 
 // bytesArgs are the arguments of opReadBytes.
 type bytesArgs struct {
-	After   logcopy.Prefix
+	After   native.Prefix
 	Through storage.TID
 }
 
-// Prefix implements logcopy.ByteCopier. A host that has saved blobs gets records, which spare the network those blobs.
-func (c *client) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+// Prefix implements native.ByteCopier. A host that has saved blobs gets records, which spare the network those blobs.
+func (c *client) Prefix(ctx context.Context) (native.Prefix, error) {
 	if offer := c.offer.Load(); !offer.has(capBytes) || offer.has(capSavedBlobs) {
-		return logcopy.Prefix{}, nil
+		return native.Prefix{}, nil
 	}
-	return repeatable[logcopy.Prefix](ctx, c, capBytes, message{Op: opPrefix})
+	return repeatable[native.Prefix](ctx, c, capBytes, message{Op: opPrefix})
 }
 
-// ReadBytes implements logcopy.ByteCopier.
-func (c *client) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
-	return func(yield func(logcopy.Piece, error) bool) {
+// ReadBytes implements native.ByteCopier.
+func (c *client) ReadBytes(ctx context.Context, after native.Prefix, through storage.TID) iter.Seq2[native.Piece, error] {
+	return func(yield func(native.Piece, error) bool) {
 		if !c.offer.Load().has(capBytes) || c.peers == nil {
 			return
 		}
 		s, err := c.requireStream(heal.ForCopy(ctx), opReadBytes, bytesArgs{after, through}, maxWindow)
 		if err == nil {
 			defer s.close()
-			err = readPieces(s, func(p logcopy.Piece) bool { return yield(p, nil) })
+			err = readPieces(s, func(p native.Piece) bool { return yield(p, nil) })
 		}
 		if err != nil {
-			yield(logcopy.Piece{}, err)
+			yield(native.Piece{}, err)
 		}
 	}
 }
 
-// AppendBytes implements logcopy.ByteCopier. Like TruncateAfter, it redials afterwards.
-func (c *client) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (storage.TID, error) {
+// AppendBytes implements native.ByteCopier. Like TruncateAfter, it redials afterwards.
+func (c *client) AppendBytes(ctx context.Context, pieces iter.Seq[native.Piece]) (storage.TID, error) {
 	s := &appendStream{client: c, op: opAppendBytes, applied: func(int64) {}}
 	s.progress.Store(deadline.ProgressOf(ctx))
 	w := pieceWriter{to: writerFunc(func(b []byte) (int, error) { return len(b), s.putBytes(ctx, b) })}
@@ -98,7 +98,7 @@ func (h *rpcHandler) copyBytes(req rpcRequest) (with any, err error) {
 	a, ctx, end := h.beginAppend(req)
 	defer end()
 	var readErr error
-	_, err = h.session.AppendBytes(ctx, func(yield func(logcopy.Piece) bool) { readErr = readPieces(a, yield) })
+	_, err = h.session.AppendBytes(ctx, func(yield func(native.Piece) bool) { readErr = readPieces(a, yield) })
 	if err = cmp.Or(err, readErr); err == nil {
 		h.session.redialing.Store(true)
 	}
@@ -124,34 +124,34 @@ func (h *rpcHandler) sendBytes(req rpcRequest) error {
 	return out.end(nil)
 }
 
-// Prefix implements logcopy.ByteCopier.
-func (s *session) Prefix(ctx context.Context) (logcopy.Prefix, error) {
-	if copier := logcopy.ByteCopierOf(s.storage); copier != nil {
+// Prefix implements native.ByteCopier.
+func (s *session) Prefix(ctx context.Context) (native.Prefix, error) {
+	if copier := native.Of(s.storage).Bytes; copier != nil {
 		return read(ctx, s, copier.Prefix)
 	}
-	return logcopy.Prefix{}, nil
+	return native.Prefix{}, nil
 }
 
-// ReadBytes implements logcopy.ByteCopier.
-func (s *session) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
-	copier := logcopy.ByteCopierOf(s.storage)
+// ReadBytes implements native.ByteCopier.
+func (s *session) ReadBytes(ctx context.Context, after native.Prefix, through storage.TID) iter.Seq2[native.Piece, error] {
+	copier := native.Of(s.storage).Bytes
 	if copier == nil || s.unchecked {
-		return func(func(logcopy.Piece, error) bool) {}
+		return func(func(native.Piece, error) bool) {}
 	}
-	return iterate(ctx, s, func(ctx context.Context) iter.Seq2[logcopy.Piece, error] {
+	return iterate(ctx, s, func(ctx context.Context) iter.Seq2[native.Piece, error] {
 		return copier.ReadBytes(ctx, after, through)
 	})
 }
 
-// AppendBytes implements logcopy.ByteCopier. The next session waits for it (rule H3).
-func (s *session) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (storage.TID, error) {
-	copier := logcopy.ByteCopierOf(s.storage)
+// AppendBytes implements native.ByteCopier. The next session waits for it (rule H3).
+func (s *session) AppendBytes(ctx context.Context, pieces iter.Seq[native.Piece]) (storage.TID, error) {
+	copier := native.Of(s.storage).Bytes
 	if copier == nil {
 		return 0, &storage.UnsupportedError{Storage: s.Name(), Capability: capBytes}
 	}
 	return write(ctx, s, func(ctx context.Context) (storage.TID, error) {
 		s.lastFinish.Store(0)
-		return copier.AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
+		return copier.AppendBytes(ctx, func(yield func(native.Piece) bool) {
 			for p := range pieces {
 				if p.Last != 0 {
 					s.rewrites.appended.Store(uint64(p.Last))

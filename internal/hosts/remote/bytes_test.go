@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -88,15 +88,15 @@ func TestLaterTermFencesAByteCopyAndResumesIt(t *testing.T) {
 	}
 	o := dialOptions(t, p.address("two"), 1)
 	o.Member = "main/two"
-	target := logcopy.ByteCopierOf(dial(t, o))
+	target := native.Of(dial(t, o)).Bytes
 	prefix, _ := target.Prefix(t.Context())
 	size := func() int {
 		data, _ := os.ReadFile(filepath.Join(p.dirs[1], "Data.fs"))
 		return len(data)
 	}
 	fencedAt := 0
-	_, err := target.AppendBytes(t.Context(), func(yield func(logcopy.Piece) bool) {
-		for piece := range logcopy.ByteCopierOf(source).ReadBytes(t.Context(), prefix, storage.MaxTID) {
+	_, err := target.AppendBytes(t.Context(), func(yield func(native.Piece) bool) {
+		for piece := range native.Of(source).Bytes.ReadBytes(t.Context(), prefix, storage.MaxTID) {
 			if piece.Pos > 400<<10 && fencedAt == 0 {
 				testutil.Eventually(t, time.Minute, time.Millisecond, "a piece arrives", func() bool { return size() > 150<<10 })
 				export(t, p.exporters["two"], 2)

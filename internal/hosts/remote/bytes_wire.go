@@ -9,14 +9,14 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The pieces of a byte copy have the same form in both directions. Numbers are big-endian.
 //
 //	stream  piece* 'E'
-//	piece   'D' logcopy.Extent chunk   a part of the log
+//	piece   'D' native.Extent chunk   a part of the log
 //	        'R' oid tid chunk          a record that may have lost a blob
 //	        'M' oid tid chunk          one that has
 //	        'B' oid tid chunk chunk*   one with its blob, which ends with an empty chunk or damagedBlob
@@ -32,7 +32,7 @@ type pieceWriter struct {
 	head, buf []byte
 }
 
-func (w *pieceWriter) write(ctx context.Context, p logcopy.Piece) error {
+func (w *pieceWriter) write(ctx context.Context, p native.Piece) error {
 	rec := p.Record
 	if rec == nil {
 		return w.begin(tagExtent, p.Extent, p.Data)
@@ -91,10 +91,10 @@ type pieceReader struct {
 }
 
 // readPieces yields the pieces of a stream.
-func readPieces(from io.Reader, yield func(logcopy.Piece) bool) error {
+func readPieces(from io.Reader, yield func(native.Piece) bool) error {
 	r := &pieceReader{from: from}
 	for {
-		var p logcopy.Piece
+		var p native.Piece
 		var tag byte
 		switch r.fields(&tag); tag {
 		case tagEnd:
@@ -160,7 +160,7 @@ func (r *pieceReader) chunk(buf *[]byte) []byte {
 		r.fail(err)
 		return nil
 	}
-	if n > logcopy.MaxPiece {
+	if n > native.MaxPiece {
 		r.fail(io.EOF)
 	}
 	if r.err != nil {

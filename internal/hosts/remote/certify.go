@@ -3,13 +3,13 @@ package remote
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Certify implements txlink.Certifier.
-func (c *client) Certify(ctx context.Context, tid uint64) error {
-	m, err := newMessage(opCertify, recordArgs{TID: storage.TID(tid)})
+// Certify implements native.Certifier.
+func (c *client) Certify(ctx context.Context, tid storage.TID) error {
+	m, err := newMessage(opCertify, recordArgs{TID: tid})
 	if err != nil {
 		return err
 	}
@@ -17,9 +17,9 @@ func (c *client) Certify(ctx context.Context, tid uint64) error {
 	return c.closeIfUnknown(err)
 }
 
-// Certify implements txlink.Certifier.
-func (s *session) Certify(ctx context.Context, tid uint64) error {
-	certifier := txlink.CertifierOf(s.storage)
+// Certify implements native.Certifier.
+func (s *session) Certify(ctx context.Context, tid storage.TID) error {
+	certifier := native.Of(s.storage).Certifier
 	if certifier == nil {
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: capCertify}
 	}

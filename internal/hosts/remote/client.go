@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -181,8 +182,8 @@ func (c *client) Supports(capability reflect.Type) bool {
 	return c.zeo.Load().Supports(capability)
 }
 
-// IsPrompt implements txlink.Prompt. The end of a context ends the wait for the host.
-func (c *client) IsPrompt() bool { return true }
+// Traits serves [native.Of]. The end of a context ends the wait for the host.
+func (c *client) Traits() native.Traits { return native.Traits{Prompt: true, Host: c} }
 
 // Subscribe implements storage.Notifier.
 func (c *client) Subscribe(notify func(storage.Invalidation)) (cancel func()) {

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -223,7 +223,7 @@ func TestSimultaneousQueriesOfTheSumsShareAConnection(t *testing.T) {
 	var asking sync.WaitGroup
 	for range 5 {
 		asking.Go(func() {
-			if _, err := sumkeeper.Of(s).Coverage(t.Context()); err != nil {
+			if _, err := native.Of(s).Sums.Coverage(t.Context()); err != nil {
 				t.Error(err)
 			}
 		})

@@ -28,8 +28,7 @@ func (c *client) forCopy(ctx context.Context) context.Context {
 	if c.carriesDamage() {
 		return heal.ForCopy(ctx)
 	}
-	// The host cannot receive a damage report, so turn Copying back into Repairing, as ModeOf does.
-	return heal.WithMode(ctx, heal.ModeOf(ctx))
+	return heal.NotForCopy(ctx) // the host cannot receive a damage report
 }
 
 // damagedEnd is the result of a callback that ends a damaged blob. It does not fail the call.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
@@ -237,7 +238,7 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	e.backend = b
 	request := openargs.Of(ctx).Placement
 	request.Exported = true
-	ctx, b.found = openargs.WithPlacement(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
+	ctx, b.found = openargs.WithPlacement(opening.ForMirror(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
 	ctx = openargs.WithPeers(progress.WithBoard(ctx, &b.tasks), e.peers)
 	b.file = e.rescues.NewFile()
 	ctx = openargs.With(ctx, func(a *openargs.Args) { a.File = b.file })

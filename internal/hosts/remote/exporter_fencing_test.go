@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -321,7 +322,7 @@ func TestSlowOpen(t *testing.T) {
 		asks := func(term uint64, timeout time.Duration) (reports int, err error) {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
-			_, err = l.Export(raidstorage.ForOpening(ctx, true, func() { reports++ }), term)
+			_, err = l.Export(opening.ForMirror(ctx, true, func() { reports++ }), term)
 			return reports, err
 		}
 		if _, err := asks(1, 10*time.Second); !errors.Is(err, context.DeadlineExceeded) {
@@ -380,7 +381,7 @@ func TestRemovedFileIsNotExported(t *testing.T) {
 	if err := os.Rename(path, path+".away"); err != nil {
 		t.Fatal(err)
 	}
-	must := raidstorage.ForOpening(t.Context(), true, func() {})
+	must := opening.ForMirror(t.Context(), true, func() {})
 	if _, err := l.Export(must, 2); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Export of a removed file returned %v, want fs.ErrNotExist", err)
 	}

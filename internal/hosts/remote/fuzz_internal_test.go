@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -109,7 +109,7 @@ func relayPieces(ctx context.Context, wire []byte) ([]byte, error) {
 	var out bytes.Buffer
 	var writeErr error
 	w := pieceWriter{to: &out}
-	err := readPieces(bytes.NewReader(wire), func(p logcopy.Piece) bool {
+	err := readPieces(bytes.NewReader(wire), func(p native.Piece) bool {
 		writeErr = w.write(ctx, p)
 		return writeErr == nil
 	})
@@ -123,11 +123,11 @@ func FuzzPieces(f *testing.F) {
 	}
 	var stream bytes.Buffer
 	w := pieceWriter{to: &stream}
-	for _, p := range []logcopy.Piece{
+	for _, p := range []native.Piece{
 		{Record: record(nil)},
 		{Record: record(&storage.NotFoundError{})},
 		{Record: &storage.Record{OID: 3, TID: 2, Data: []byte("encoded")}},
-		{Extent: logcopy.Extent{Pos: 4, Last: 2, Transactions: 1, Sum: 7}, Data: []byte("a transaction")},
+		{Extent: native.Extent{Pos: 4, Last: 2, Transactions: 1, Sum: 7}, Data: []byte("a transaction")},
 	} {
 		if err := w.write(f.Context(), p); err != nil {
 			f.Fatal(err)

@@ -15,8 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -166,7 +165,7 @@ const (
 	capPython2    = "python2"       // the backend holds a Python 2 database
 	capPipelining = "FinishStarter" // see session_pipeline.go
 	capDisk       = "disk"          // the host holds the data itself; it does not forward to a ZEO server
-	capCertify    = "certify"       // see txlink.Certifier
+	capCertify    = "certify"       // see native.Certifier
 	capReadLog    = "log"           // see log_host.go
 	capMarkCut    = "cut"           // see Adoption.Cut
 
@@ -210,13 +209,14 @@ func (g *grant) offer() string {
 	if g.session.pipelined {
 		line += " " + capPipelining + " " + capAppend
 	}
-	if txlink.SavedBlobs(txlink.Of(g.session.storage), 0) != nil { // a leader redials after a truncation
+	backend := native.Of(g.session.storage)
+	if backend.SavedDirs(0) != nil { // a leader redials after a truncation
 		line += " " + capSavedBlobs
 	}
-	if txlink.CertifierOf(g.session.storage) != nil {
+	if backend.Certifier != nil {
 		line += " " + capCertify
 	}
-	if g.session.pipelined && logcopy.ByteCopierOf(g.session.storage) != nil {
+	if g.session.pipelined && backend.Bytes != nil {
 		line += " " + capBytes
 	}
 	if !g.session.remote {

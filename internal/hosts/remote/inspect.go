@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -58,5 +59,5 @@ func (h *rpcHandler) inspect(req rpcRequest) (with any, err error) {
 	return compare.FingerprintAt(ctx, h.session, tid)
 }
 
-// ExportedToLeader marks the session, so that its ZEO server starts without reading the last transaction.
-func (s *session) ExportedToLeader() {}
+// Traits serves [native.Of], so that the session's ZEO server starts without reading the last transaction.
+func (s *session) Traits() native.Traits { return native.Traits{Exported: true} }

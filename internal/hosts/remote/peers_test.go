@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -294,7 +295,7 @@ func TestAPostponedReadIsNoFailureOfTheBackend(t *testing.T) {
 
 func TestLeaderKeepsTheSumsOfABackend(t *testing.T) {
 	withEachLeader(t, func(t *testing.T, h *healingHost) {
-		keeper := sumkeeper.Of(h.lead(1, &mirrorPeers{}))
+		keeper := native.Of(h.lead(1, &mirrorPeers{})).Sums
 		coverage, err := keeper.Coverage(t.Context())
 		noError(t, err)
 		wantEqual(t, sumkeeper.Coverage{Bytes: 9, Covered: 7, UncomparedImport: true}, coverage)
@@ -315,7 +316,7 @@ func TestLeaderHasTheFaultsOfAuxiliaryFilesWhenTheirCheckReturns(t *testing.T) {
 	withEachLeader(t, func(t *testing.T, h *healingHost) {
 		peers := &mirrorPeers{}
 		h.opening = func() { h.backend.(*echo).peers = h.peers }
-		noError(t, sumkeeper.Of(h.lead(1, peers)).CheckFiles(heal.WithMode(t.Context(), heal.Reporting)))
+		noError(t, native.Of(h.lead(1, peers)).Sums.CheckFiles(heal.WithMode(t.Context(), heal.Reporting)))
 		wantEqual(t, []heal.Fault{{Path: fmt.Sprint("own", heal.Reporting), Auxiliary: true}}, peers.reported())
 	})
 }

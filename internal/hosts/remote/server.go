@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
@@ -276,7 +277,7 @@ func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
 		return s.join(e, req)
 	}
 	var progressed atomic.Bool
-	ctx, cancel := context.WithCancel(storage.ForOpening(s.ctx, req.mustExist, func() { progressed.Store(true) }))
+	ctx, cancel := context.WithCancel(opening.ForMirror(s.ctx, req.mustExist, func() { progressed.Store(true) }))
 	defer cancel()
 	var tasks progress.Board
 	ctx = progress.WithBoard(ctx, &tasks)

@@ -324,7 +324,7 @@ func (h *rpcHandler) repair(req rpcRequest) (with any, err error) {
 		}
 		return h.session.Prove(req.ctx, r.TID, &storage.Record{OID: r.OID, Data: req.payload})
 	case opCertify:
-		return nil, h.session.Certify(req.ctx, uint64(r.TID))
+		return nil, h.session.Certify(req.ctx, r.TID)
 	case opRepairRecord:
 		half := len(req.payload) / 2
 		return h.session.MendRecord(req.ctx, r.OID, r.TID, req.payload[:half], req.payload[half:])

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
@@ -318,7 +319,7 @@ func TestSlowRemoteOpen(t *testing.T) {
 		}
 	})
 	o := dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)
-	ctx := raidstorage.ForOpening(t.Context(), true, func() {
+	ctx := opening.ForMirror(t.Context(), true, func() {
 		select {
 		case reports <- struct{}{}:
 		default:

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -303,7 +304,7 @@ func (h *rpcHandler) adopt(req rpcRequest) (with any, err error) {
 
 // Coverage implements sumkeeper.Keeper.
 func (s *session) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
-	keeper := sumkeeper.Of(s.storage)
+	keeper := native.Of(s.storage).Sums
 	if keeper == nil {
 		return sumkeeper.Coverage{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
 	}
@@ -312,7 +313,7 @@ func (s *session) Coverage(ctx context.Context) (sumkeeper.Coverage, error) {
 
 // adopt executes a for a leader on this or another host.
 func (s *session) adopt(ctx context.Context, a Adoption) (Adopted, error) {
-	keeper := sumkeeper.Of(s.storage)
+	keeper := native.Of(s.storage).Sums
 	if keeper == nil {
 		return Adopted{}, &storage.UnsupportedError{Storage: s.Name(), Capability: capSums}
 	}
@@ -322,7 +323,7 @@ func (s *session) adopt(ctx context.Context, a Adoption) (Adopted, error) {
 // CheckFiles implements sumkeeper.Keeper. It counts as a read, because it changes no data, and a new leader need
 // not wait for it.
 func (s *session) CheckFiles(ctx context.Context) error {
-	keeper := sumkeeper.Of(s.storage)
+	keeper := native.Of(s.storage).Sums
 	if keeper == nil {
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: capFiles}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -50,7 +50,7 @@ func TestCutBlobIsMarkedOnlyOnAHostThatOffersIt(t *testing.T) {
 			return nil
 		}}
 		s := dial(t, hostWithout(t, lacks, func(context.Context) (storage.Storage, error) { return spy, nil }))
-		noError(t, sumkeeper.Of(s).MarkCut(t.Context(), heal.CutBlob{OID: 1, TID: 1}))
+		noError(t, native.Of(s).Sums.MarkCut(t.Context(), heal.CutBlob{OID: 1, TID: 1}))
 		if len(calls) != want {
 			t.Errorf("a host that lacks %s got %d calls, want %d", lacks, len(calls), want)
 		}

@@ -25,7 +25,7 @@ func TestTheStatusNamesTheReferenceForWhichGarbageStays(t *testing.T) {
 		cfg := raidstorage.Config{Membership: &s.MemoryRegister, Backends: []storage.Backend{
 			{Name: "a", Open: func(context.Context) (storage.Storage, error) { return memstorage.New("a"), nil }},
 		}}
-		cfg.Siblings = set.Of("main")
+		siblings.Configure(&cfg, set.Of("main"))
 		m, err := raidstorage.Open(t.Context(), cfg)
 		s.must(err)
 		set.Opened(map[string]storage.Storage{"main": m})

@@ -28,7 +28,7 @@ func (s *Set) holdCommits() {
 	s.updateBlock()
 }
 
-func (s *Set) blocker() health.Blocker { return health.Of(s.mirror).(health.Blocker) }
+func (s *Set) blocker() health.Local { return health.LocalOf(s.mirror) }
 
 // follow makes the block follow the verdicts of archiver.
 func (s *Set) follow(r *backupRunner, archiver *archive.Archiver) {

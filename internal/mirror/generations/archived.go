@@ -5,7 +5,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Origin is embedded in a restore point so that [Of] finds it. It adds nothing to the API of that type.
+// Origin is embedded in a restore point so that [OfPoint] finds it. It adds nothing to the API of that type.
 type Origin struct{ of Generation }
 
 // OriginIn returns the Origin of data that was archived in generation g.
@@ -13,12 +13,12 @@ func OriginIn(g Generation) Origin { return Origin{g} }
 
 func (o Origin) generation() Generation { return o.of }
 
-// Of returns the generation of a mirror or of a restore point, and zero for anything else.
-func Of(v any) Generation {
-	if point, ok := v.(interface{ generation() Generation }); ok {
-		return point.generation()
-	}
-	if mirror, ok := health.Of(v).(Reporter); ok {
+// OfPoint returns the generation of a restore point, which embeds an [Origin].
+func OfPoint(point interface{ generation() Generation }) Generation { return point.generation() }
+
+// Of returns the generation of a mirror, and zero for any other storage.
+func Of(s storage.Storage) Generation {
+	if mirror, ok := health.Of(s).(Reporter); ok {
 		return mirror.Generation()
 	}
 	return Generation{}

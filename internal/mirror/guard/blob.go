@@ -44,7 +44,7 @@ func (s *Storage) openBlob(ctx context.Context, req request, open func(context.C
 	}
 	_, plainFile := raw.(*os.File) // its reads have no timeout
 	_, preloaded := raw.(readers.Preloaded)
-	return &blob{stream: st, raw: raw, prompt: preloaded || s.r.can.prompt && !plainFile}, nil
+	return &blob{stream: st, raw: raw, prompt: preloaded || s.r.can.Prompt && !plainFile}, nil
 }
 
 // blob is an open blob of a backend. Close may be called during a Read.

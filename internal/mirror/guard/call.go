@@ -92,7 +92,7 @@ func (s *Storage) clientContext(ctx context.Context) *deadline.LazyContext {
 // await returns the result of fn, or an error soon after ctx is done. Only the reads of this module's own
 // storages are trusted to do that themselves, which saves a goroutine for each.
 func await[T any](ctx context.Context, r *Replica, op Op, fn func(context.Context) (T, error), late func(T)) (none T, _ error) {
-	if r.can.prompt && op != OpRoom && op != opInventory { // these two may wait for a disk in any storage
+	if r.can.Prompt && op != OpRoom && op != opInventory { // these two may wait for a disk in any storage
 		return fn(ctx)
 	}
 	if err := r.admit(op); err != nil {

@@ -23,7 +23,7 @@ func (r *Replica) CheckHealth(ctx context.Context, timeout time.Duration, overdu
 	_, err = probe(ctx, r, "check", timeout, overdue, func(ctx context.Context) (none struct{}, _ error) {
 		err := checker.Check(ctx)
 		if err == nil && r.IsExportedDisk() {
-			if diskErr := r.can.exported.AwaitDisk(ctx); errors.Is(diskErr, rescue.ErrBack) {
+			if diskErr := r.can.Host.AwaitDisk(ctx); errors.Is(diskErr, rescue.ErrBack) {
 				err = diskErr // of other errors, only a timeout counts, which probe notices
 			}
 		}

@@ -22,7 +22,7 @@ type logOnly struct{ storage.Storage }
 
 // PackHorizon implements [compare.Inspector].
 func (s *Storage) PackHorizon(ctx context.Context) (storage.TID, error) {
-	if inspector := s.r.can.inspector; inspector != nil {
+	if inspector, ok := s.r.raw.(compare.Inspector); ok {
 		return read(ctx, s, opInspect, inspector.PackHorizon)
 	}
 	return compare.PackHorizon(ctx, logOnly{s})
@@ -55,7 +55,7 @@ func (s *Storage) FingerprintAt(ctx context.Context, tid storage.TID) (f *compar
 	if f != nil {
 		return f, nil
 	}
-	if inspector := s.r.can.inspector; inspector != nil {
+	if inspector, ok := s.r.raw.(compare.Inspector); ok {
 		f, err = read(ctx, s, opInspect, func(ctx context.Context) (*compare.Fingerprint, error) {
 			return inspector.FingerprintAt(ctx, tid)
 		})

@@ -35,7 +35,7 @@ type stream struct {
 func (s *Storage) newStream(ctx context.Context, op Op, policy deadline.Policy) *stream {
 	st := &stream{s: s, op: op, caller: ctx}
 	st.ctx, st.watchdog = deadline.Watch(ctx, policy)
-	if !s.r.can.prompt {
+	if !s.r.can.Prompt {
 		st.turn = make(chan struct{}, 1)
 	}
 	return st
@@ -53,7 +53,7 @@ func steps[T any](st *stream, open func() iter.Seq2[T, error], yield func(T, err
 	st.watchdog.Arm()
 	defer st.watchdog.Disarm()
 	var seq iter.Seq2[T, error]
-	if st.s.r.can.prompt {
+	if st.s.r.can.Prompt {
 		seq = open()
 	} else {
 		seq = pulled(st, open)
@@ -174,7 +174,7 @@ func (s *Storage) guardBlob(r *storage.Record) {
 // hidesLostBlob reports whether a record that was yielded without a blob must have one. A file reports such a loss itself,
 // unless a wrapper has transformed the record.
 func (r *Replica) hidesLostBlob(record []byte) bool {
-	wrapsFile := r.can.isWrapper && r.can.sums != nil
+	wrapsFile := r.isWrapper && r.can.Sums != nil
 	return wrapsFile && compare.IsBlobRecord(record) && r.Supports(reflect.TypeFor[storage.BlobLoader]())
 }
 

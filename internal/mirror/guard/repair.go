@@ -7,14 +7,14 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 var (
 	_ storage.Mender   = (*Storage)(nil)
 	_ storage.Prover   = (*Storage)(nil)
-	_ txlink.Certifier = (*Storage)(nil)
+	_ native.Certifier = (*Storage)(nil)
 )
 
 func (r *Replica) repairPolicy() deadline.Policy { return r.detached(r.owner.Timeouts().Write) }
@@ -45,9 +45,9 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	})
 }
 
-// Certify implements [txlink.Certifier].
-func (s *Storage) Certify(ctx context.Context, tid uint64) error {
-	certifier := s.r.certifier()
+// Certify implements [native.Certifier].
+func (s *Storage) Certify(ctx context.Context, tid storage.TID) error {
+	certifier := s.r.current().Certifier
 	if certifier == nil {
 		return errors.New("the backend cannot clear a damage mark")
 	}

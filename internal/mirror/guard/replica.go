@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -51,10 +53,15 @@ type Owner interface {
 type Replica struct {
 	raw     storage.Storage
 	owner   Owner
-	can     abilities
 	remote  bool                // it is a storage.Remote
 	starter storage.LoadStarter // nil if it is none
 	inner   *Replica            // for reads of the storage below a wrapper; may be nil
+
+	// See abilities.go.
+	can       native.Backend
+	tx        *txlink.Link
+	isWrapper bool
+	givesData bool
 
 	views       [purposes]Storage
 	history     *History
@@ -82,7 +89,9 @@ func New(s storage.Storage, owner Owner, history *History) *Replica {
 
 // newReader returns a replica that is only read, and needs no closing.
 func newReader(s storage.Storage, owner Owner, history *History) *Replica {
-	r := &Replica{raw: s, owner: owner, history: history, can: abilitiesOf(s), unsubscribe: func() {}}
+	r := &Replica{raw: s, owner: owner, history: history, can: native.Of(s), tx: txlink.Of(s), unsubscribe: func() {}}
+	r.isWrapper = unwrapped(s) != nil
+	r.givesData = txlink.Copies(r.tx, s)
 	for purpose := range purposes {
 		r.views[purpose] = Storage{r, purpose}
 	}

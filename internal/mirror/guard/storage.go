@@ -67,7 +67,7 @@ func (s *Storage) Close() error {
 // LoadBefore implements [storage.Storage].
 func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, err error) {
 	ctx = s.loading(ctx)
-	if s.r.can.prompt && s.purpose != Maintain { // as in timed, without the allocation of a closure
+	if s.r.can.Prompt && s.purpose != Maintain { // as in timed, without the allocation of a closure
 		limited := s.clientContext(ctx)
 		rev, err = s.r.raw.LoadBefore(limited, oid, before)
 		limited.Release()

@@ -11,7 +11,7 @@ import (
 var _ sumkeeper.Keeper = (*Storage)(nil)
 
 func (s *Storage) sumKeeper() (sumkeeper.Keeper, error) {
-	if keeper := s.r.sums(); keeper != nil {
+	if keeper := s.r.current().Sums; keeper != nil {
 		return keeper, nil
 	}
 	return nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "checked reads"}

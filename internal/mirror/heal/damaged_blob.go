@@ -51,6 +51,10 @@ func ForCopy(ctx context.Context) context.Context {
 	return WithMode(ctx, Copying)
 }
 
+// NotForCopy returns ctx with the mode that its own refines, for a writer that cannot keep the sums of a damaged blob.
+// It thus undoes [ForCopy].
+func NotForCopy(ctx context.Context) context.Context { return WithMode(ctx, ModeOf(ctx)) }
+
 // IsCopying reports whether ctx has the mode [Copying].
 func IsCopying(ctx context.Context) bool { return exactMode(ctx) == Copying }
 

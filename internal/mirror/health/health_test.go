@@ -4,20 +4,24 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestOfFindsTheMonitorOfAnEmbeddedStorage(t *testing.T) {
 	t.Parallel()
-	type mirror struct{ health.Link }
+	type mirror struct {
+		storage.Storage
+		health.Link
+	}
 	type wrapper struct{ *mirror }
 	monitor := &struct{ health.Monitor }{}
-	m := &mirror{health.LinkTo(monitor)}
-	for _, s := range []any{m, wrapper{m}} {
+	m := &mirror{Link: health.LinkTo(monitor)}
+	for _, s := range []storage.Storage{m, wrapper{m}, storage.Forwarder{Inner: m}} {
 		if health.Of(s) != monitor {
 			t.Errorf("the monitor of a %T was not found", s)
 		}
 	}
-	if got := health.Of(struct{}{}); got != nil {
+	if got := health.Of(struct{ storage.Storage }{}); got != nil {
 		t.Errorf("a storage without a link has the monitor %v", got)
 	}
 }

@@ -17,6 +17,9 @@ const (
 	Silence = 5 * time.Second
 	// DiskTimeout is how long a start or a failover waits for a directory operation.
 	DiskTimeout = 5 * time.Second
+	// OIDGap is how many oids a mirror skips at each start, above the highest one stored. Clients prefetch oids and keep
+	// them across a reconnection, and the server that had the database before, such as runzeo, has left no record of them.
+	OIDGap = 1 << 18
 	// EmptyFileBytes is the size of a data file without transactions.
 	EmptyFileBytes = 4
 )

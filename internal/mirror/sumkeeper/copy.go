@@ -25,7 +25,7 @@ type CopyConfirmer interface {
 	SettleSource(ctx context.Context, c Copy) (settled bool, _ error)
 }
 
-// Copy is the logcopy.Prefix of the target after the copy.
+// Copy is the native.Prefix of the target after the copy.
 type Copy struct {
 	End    int64
 	Last   storage.TID

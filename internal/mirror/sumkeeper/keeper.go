@@ -30,8 +30,6 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Keeper manages the sums of one backend.
@@ -91,12 +89,3 @@ type Progress struct {
 
 // BlobsOnly is the first cursor of an adoption that skips the log.
 const BlobsOnly = -1
-
-// Of returns the keeper of the sums of s or of the storage that s wraps, or nil if it has none.
-func Of(s storage.Storage) Keeper {
-	if k, ok := s.(Keeper); ok {
-		return k
-	}
-	k, _ := txlink.SumKeeper(txlink.Of(s)).(Keeper)
-	return k
-}

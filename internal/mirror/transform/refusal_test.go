@@ -34,7 +34,10 @@ func TestRecordThatCannotBeEncodedIsNotRestoredAsADeletion(t *testing.T) {
 func TestUndoIsRefusedWhereItWouldLoseBlobs(t *testing.T) {
 	t.Parallel()
 	server := memstorage.New("server")
-	txlink.SetBlobRecordCheck(txlink.Of(server), func([]byte) error { return errors.New("not the record of a blob") })
+	if _, err := server.LastTID(t.Context()); err != nil { // it sets its own hooks at the first use
+		t.Fatal(err)
+	}
+	txlink.Set(server, txlink.Hooks{CheckBlobRecord: func([]byte) error { return errors.New("not the record of a blob") }})
 	s := open(t, raidstorage.WithCodec(opening(server), xor(1)))
 	tid := storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("record"), strings.NewReader("photo"))

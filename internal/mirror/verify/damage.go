@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -342,11 +342,11 @@ func (v *verification) rewrite(ctx context.Context, c *txnCopy, intact *compare.
 		f.Detail += "; previous content saved in " + saved
 		v.mapObject(r.OID, nil) // the graph may have the wrong copy
 	}
-	certifier := txlink.CertifierOf(c.replica.Storage())
+	certifier := native.Of(c.replica.Storage()).Certifier
 	if certifier == nil {
 		return errors.New("the backend cannot clear a damage mark")
 	}
-	if _, err := write(func(ctx context.Context) (string, error) { return "", certifier.Certify(ctx, uint64(c.TID)) }); err != nil {
+	if _, err := write(func(ctx context.Context) (string, error) { return "", certifier.Certify(ctx, c.TID) }); err != nil {
 		return err
 	}
 	c.Damaged = false

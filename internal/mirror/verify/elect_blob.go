@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 )
 
@@ -108,7 +109,7 @@ func (v *verification) compareShapes(ctx context.Context, candidates []candidate
 // sumsDecide reports whether shorter satisfies sums, and longer is only on backends that never have any.
 func sumsDecide(ctx context.Context, shorter, longer candidate) bool {
 	coverage := func(c blobCopy) *sumkeeper.Coverage {
-		if keeper := sumkeeper.Of(c.replica.Storage()); keeper != nil {
+		if keeper := native.Of(c.replica.Storage()).Sums; keeper != nil {
 			if coverage, err := keeper.Coverage(ctx); err == nil {
 				return &coverage
 			}

@@ -238,11 +238,11 @@ func (r *scriptedReplica) MendRecord(_ context.Context, _ storage.OID, _ storage
 	return "saved", nil
 }
 
-func (r *scriptedReplica) Certify(_ context.Context, tid uint64) error {
+func (r *scriptedReplica) Certify(_ context.Context, tid storage.TID) error {
 	if r.is(traitKeepsMark) {
 		return storagetest.ErrInjected
 	}
-	if tid == uint64(scriptedTID) {
+	if tid == scriptedTID {
 		r.traits[traitMarked], r.traits[traitWrong] = false, false
 	}
 	return nil

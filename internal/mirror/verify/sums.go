@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -69,7 +70,7 @@ func (v *verification) agrees(x *side) bool {
 // adopt has each replica record sums for its verified data. A failure leaves that data as it was, so it is only logged.
 func (v *verification) adopt(ctx context.Context) error {
 	disputed := slices.Compact(slices.Sorted(slices.Values(v.disputes.tids)))
-	sides := except(v.active(), func(x *side) bool { return sumkeeper.Of(x.Storage()) == nil })
+	sides := except(v.active(), func(x *side) bool { return native.Of(x.Storage()).Sums == nil })
 	steps := make([]sumkeeper.Progress, len(sides))
 	// The replicas advance in step, because the rate limit applies to each.
 	for slices.ContainsFunc(steps, func(step sumkeeper.Progress) bool { return !step.Done }) {
@@ -94,7 +95,7 @@ func (v *verification) adopt(ctx context.Context) error {
 // adoptFrom makes one step of adopt. It does not change v.
 func (v *verification) adoptFrom(ctx context.Context, x *side, cursor int64, disputed []uint64) sumkeeper.Progress {
 	// After a resumption, report.Through may be later than what was compared.
-	step, err := sumkeeper.Of(x.Storage()).AdoptVerified(ctx, sumkeeper.Verification{
+	step, err := native.Of(x.Storage()).Sums.AdoptVerified(ctx, sumkeeper.Verification{
 		Through: uint64(v.report.TID), Agreed: v.agrees(x), Blobs: v.opts.Blobs, Except: disputed,
 		Whole: !v.opts.Resumed && v.report.Unread[x.Name()] == "", Steady: !v.disputes.unsteady,
 	}, cursor)

@@ -61,7 +61,7 @@ func (s *site) start(takeover bool) {
 	s.set = siblings.NewSet()
 	storages, start := make(map[string]storage.Storage), make(points.Point)
 	for name, db := range s.dbs {
-		db.Config.Siblings = s.set.Of(name)
+		siblings.Configure(&db.Config, s.set.Of(name))
 		db.Mirror = db.Start()
 		storages[name], start[name] = db.Mirror, db.Status().LastTID
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -145,7 +146,7 @@ func TestAPackWaitsForTheFirstReferenceUnderAName(t *testing.T) {
 
 func TestAnUnreadableMovedItemKeepsAllGarbageEvenIfSiblingsMayBeSkipped(t *testing.T) {
 	simulate(t, func(s *site, a, b *database) {
-		a.Config.Siblings.SkipUnreadable(true)
+		siblings.Configured(&a.Config).SkipUnreadable(true)
 		a.put(objects{1: strings.TrimSuffix(near(2), "."), 2: near()})
 		b.put(objects{0: far(1)})
 		s.must(a.pack())

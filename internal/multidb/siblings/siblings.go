@@ -218,6 +218,20 @@ func Attach(s any, siblings *Siblings) {
 	}
 }
 
+// Option is embedded in the configuration of a mirror. It makes packs keep the objects that the other storages of a
+// server refer to, and adds no exported name.
+type Option struct{ siblings *Siblings }
+
+type configuration interface{ siblingsOption() *Option }
+
+func (o *Option) siblingsOption() *Option { return o }
+
+// Configure sets the [Option] in cfg. siblings may be nil.
+func Configure(cfg configuration, siblings *Siblings) { cfg.siblingsOption().siblings = siblings }
+
+// Configured returns the siblings of the [Option] in cfg, or nil.
+func Configured(cfg configuration) *Siblings { return cfg.siblingsOption().siblings }
+
 // Of returns the siblings of a served mirror or file, or nil if it has none.
 func Of(s any) *Siblings {
 	if l, ok := s.(linked); ok {

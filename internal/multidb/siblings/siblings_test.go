@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -273,7 +274,7 @@ func TestUnreadableRecordsMayReferToAnything(t *testing.T) {
 				if a.want(1, 2); unreadable != "b" {
 					s.Errorf("the pack names the storage %q", unreadable)
 				}
-				a.Config.Siblings.SkipUnreadable(true)
+				siblings.Configured(&a.Config).SkipUnreadable(true)
 				s.must(a.pack())
 				a.want(2)
 			})

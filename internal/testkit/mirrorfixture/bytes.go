@@ -5,7 +5,7 @@ import (
 	"context"
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,18 +16,18 @@ type GatedCopier struct {
 	Gate func(context.Context) error
 }
 
-// Prefix implements [logcopy.ByteCopier].
-func (g GatedCopier) Prefix(ctx context.Context) (logcopy.Prefix, error) {
+// Prefix implements [native.ByteCopier].
+func (g GatedCopier) Prefix(ctx context.Context) (native.Prefix, error) {
 	if err := g.Gate(ctx); err != nil {
-		return logcopy.Prefix{}, err
+		return native.Prefix{}, err
 	}
-	return logcopy.ByteCopierOf(g.File).Prefix(ctx)
+	return native.Of(g.File).Bytes.Prefix(ctx)
 }
 
-// ReadBytes implements [logcopy.ByteCopier].
-func (g GatedCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, through storage.TID) iter.Seq2[logcopy.Piece, error] {
-	return func(yield func(logcopy.Piece, error) bool) {
-		for p, err := range logcopy.ByteCopierOf(g.File).ReadBytes(ctx, after, through) {
+// ReadBytes implements [native.ByteCopier].
+func (g GatedCopier) ReadBytes(ctx context.Context, after native.Prefix, through storage.TID) iter.Seq2[native.Piece, error] {
+	return func(yield func(native.Piece, error) bool) {
+		for p, err := range native.Of(g.File).Bytes.ReadBytes(ctx, after, through) {
 			if err = cmp.Or(err, g.Gate(ctx)); !yield(p, err) || err != nil {
 				return
 			}
@@ -35,10 +35,10 @@ func (g GatedCopier) ReadBytes(ctx context.Context, after logcopy.Prefix, throug
 	}
 }
 
-// AppendBytes implements [logcopy.ByteCopier].
-func (g GatedCopier) AppendBytes(ctx context.Context, pieces iter.Seq[logcopy.Piece]) (storage.TID, error) {
+// AppendBytes implements [native.ByteCopier].
+func (g GatedCopier) AppendBytes(ctx context.Context, pieces iter.Seq[native.Piece]) (storage.TID, error) {
 	var failure error
-	last, err := logcopy.ByteCopierOf(g.File).AppendBytes(ctx, func(yield func(logcopy.Piece) bool) {
+	last, err := native.Of(g.File).Bytes.AppendBytes(ctx, func(yield func(native.Piece) bool) {
 		for p := range pieces {
 			if failure = g.Gate(ctx); failure != nil || !yield(p) {
 				return

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -20,7 +21,7 @@ func Adopt(t testing.TB, b storage.Backend) {
 	}
 	all := sumkeeper.Verification{Through: uint64(storage.MaxTID), Agreed: true, Blobs: true}
 	for step := (sumkeeper.Progress{}); !step.Done && err == nil; {
-		step, err = sumkeeper.Of(s).AdoptVerified(t.Context(), all, step.Cursor)
+		step, err = native.Of(s).Sums.AdoptVerified(t.Context(), all, step.Cursor)
 	}
 	if err := errors.Join(err, s.Close()); err != nil {
 		t.Fatal(err)

@@ -243,8 +243,8 @@ func (s *servedStorage) lead(ctx context.Context, leader *Leader) error {
 // It also passes the size after each pack to that server.
 func (s *servedStorage) subscribeTo(own storage.Storage, notify func(storage.Invalidation)) (cancel func()) {
 	cancelForeign := storage.Forwarder{Inner: own}.Subscribe(notify)
-	m, ok := health.Of(own).(health.DirectNotifier)
-	if !ok {
+	m := health.LocalOf(own)
+	if m == nil {
 		return cancelForeign
 	}
 	cancelDirect := m.SubscribeDirect(s, notify)

@@ -292,10 +292,9 @@ func (m monitor) Clear(kind string) {
 	}
 }
 
-// Readable implements [gatewayproto.Replicas].
 func (m monitor) Readable(backend string) bool {
-	own, ok := m.own().(gatewayproto.Replicas)
-	return ok && own.Readable(backend)
+	own := m.own()
+	return own != nil && own.Readable(backend)
 }
 
 // Tracked lets [points.Of] find the leader's own mirror.
@@ -306,9 +305,9 @@ func (m monitor) Tracked() *points.Mirror {
 	return nil
 }
 
-// Removals implements [removals.Remover]. Only the leader's own server checks references.
+// Removals returns none on a standby, because only the leader's own server checks references.
 func (m monitor) Removals() []*removals.Removal {
-	if own, ok := m.own().(removals.Remover); ok {
+	if own := m.own(); own != nil {
 		return own.Removals()
 	}
 	return nil

@@ -128,13 +128,6 @@ type Txn interface {
 	AfterLoss(f func()) (reserved bool)
 }
 
-// Replicas is implemented by the health monitor of a mirror.
-type Replicas interface {
-	// Readable reports whether the named backend is in sync, and so holds every visible transaction,
-	// and the mirror's own loads would not avoid it as damaged or doubtful. It does not block.
-	Readable(backend string) bool
-}
-
 // Tap takes part in a connection of package zeoclient. Except for Connected, its methods run in the
 // connection's reader, in the order of the messages, and an error closes the connection.
 type Tap interface {

@@ -15,27 +15,35 @@ func (filter BlobFilter) MayHave(ctx context.Context, oid uint64) bool {
 	return filter == nil || filter(ctx, oid)
 }
 
-// blobFilters creates the filters of a storage.
-type blobFilters struct {
-	owner  any
-	create func() BlobFilter
-}
-
-// SetBlobFilter makes [NewBlobFilter] call create for s, the storage that embeds l. The storage must not be in use yet.
-func SetBlobFilter(l *Link, s any, create func() BlobFilter) { l.blobFilters = blobFilters{s, create} }
-
-// BlobFilterer does the same as [SetBlobFilter], for a storage of a private type that has no link of its own.
+// BlobFilterer takes the place of [Hooks.NewBlobFilter] in a type that has no link of its own.
 type BlobFilterer interface{ NewBlobFilter() BlobFilter }
 
-// NewBlobFilter returns a filter for s, or nil. The result is nil for a wrapper, which may keep blobs elsewhere. S is
-// as for [Of].
+// NewBlobFilter returns a filter for s, or nil. S is as for [Of].
 func NewBlobFilter[S any](s S) BlobFilter {
 	if filterer, ok := any(s).(BlobFilterer); ok {
 		return filterer.NewBlobFilter()
 	}
-	l := Of(s)
-	if l == nil || l.blobFilters.owner != any(s) {
-		return nil
+	if h := Of(s).load(); h != nil && h.NewBlobFilter != nil && h.owner == any(s) {
+		return h.NewBlobFilter()
 	}
-	return l.blobFilters.create()
+	return nil
+}
+
+// BlobList reports whether the sums beside a data file list a blob for the revision of oid in transaction tid.
+type BlobList func(ctx context.Context, oid, tid uint64) (bool, error)
+
+// BlobListOf returns the list of the storage of l, or nil. l may be nil.
+func BlobListOf(l *Link) BlobList {
+	if h := l.load(); h != nil {
+		return h.BlobList
+	}
+	return nil
+}
+
+// Has calls list, unless that is nil.
+func (list BlobList) Has(ctx context.Context, oid, tid uint64) (bool, error) {
+	if list == nil {
+		return false, nil
+	}
+	return list(ctx, oid, tid)
 }

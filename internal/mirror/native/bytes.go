@@ -1,11 +1,10 @@
-package logcopy
+package native
 
 import (
 	"context"
 	"crypto/sha256"
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,13 +48,4 @@ type Extent struct {
 	Transactions uint32      // that end in it
 	Sum          uint32      // CRC-32C
 	Python2      bool
-}
-
-// ByteCopierOf returns the copier of s, or nil. A wrapper has none, because it may transform the records.
-func ByteCopierOf(s storage.Storage) ByteCopier {
-	c, ok := s.(ByteCopier)
-	if !ok {
-		c, _ = txlink.ByteCopier(txlink.Of(s), s).(ByteCopier)
-	}
-	return c
 }
