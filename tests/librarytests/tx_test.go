@@ -498,7 +498,8 @@ func TestAttachmentIsSharedAndFlushedBeforeTheCommit(t *testing.T) {
 	s, api := memstorage.New("db"), opening.Private[*storage.Tx]()
 	add := func(tx *storage.Tx) error {
 		for _, part := range []string{"a", "b"} {
-			api.Attached(tx, func(tx *storage.Tx) *deferredPut { return &deferredPut{tx: tx} }).data += part
+			put, _ := api.Attached(tx, false, func(tx *storage.Tx, _ *struct{}) *deferredPut { return &deferredPut{tx: tx} })
+			put.data += part
 		}
 		return nil
 	}

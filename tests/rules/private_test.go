@@ -71,16 +71,12 @@ func privateMethods() map[string]string {
 		// Access to the server of zeoraid. A custom server chooses its own listeners.
 		"admin.RequireOperator": "the admin port admits no user whom the ZEO addresses keep out",
 
-		// What a host needs while it does not lead.
-		"raidstorage.LossyAdvice": "the part of a refused start's advice that discards data",
+		// The ZEO server and the commands read logs as Follow does.
+		"storage.CheckMarked": "whether a record of a damaged transaction is intact",
 
 		// A layer above Tx that caches objects and defers its writes.
-		"storage.Attached": "its state in a transaction",
-		"storage.Check":    "whether it may use that state",
+		"storage.Attached": "its state in a transaction, and whether it may use that",
 		"storage.Peek":     "a load without a copy",
-
-		// Package kv keeps decoded nodes.
-		"storage.Shared": "one cache for the transactions of a storage",
 
 		// Reading for zeoraid show and for restores.
 		"filestorage.OpenBlobFiles":    "the blobs of a backend whose log is lost",

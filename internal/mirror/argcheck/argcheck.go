@@ -1,5 +1,5 @@
-// Package argcheck refuses the arguments with which a call of a storage would succeed and do nothing.
-// A caller that passes them has forgotten a field, or has taken 0 for "no limit".
+// Package argcheck has the checks of arguments that several storages or membership stores share. Most refuse a call that
+// would succeed and do nothing, because its caller has forgotten a field, or has taken 0 for "no limit".
 //
 // Its tests are in tests/mirrortests/arguments_test.go.
 package argcheck
@@ -7,6 +7,7 @@ package argcheck
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -17,6 +18,14 @@ func HistoryLimit(limit int) error {
 		return nil
 	}
 	return &storage.InvalidError{Op: "history", Reason: fmt.Sprintf("limit %d is not positive; math.MaxInt lists all revisions", limit)}
+}
+
+// NoteName returns a [*storage.InvalidError] unless a membership store can hold a note with that name.
+func NoteName(name string) error {
+	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz") != "" {
+		return &storage.InvalidError{Op: fmt.Sprintf("note %q", name), Reason: "name must consist of lower-case letters"}
+	}
+	return nil
 }
 
 // PackTime returns a [*storage.InvalidError] if opts has no pack time. It accepts 0 as the last tid of an empty
