@@ -46,6 +46,9 @@ type Backup = parsed.Backup
 // late a pack may start (Window). The zero value turns scheduled packs off.
 type PackSchedule = autopack.Schedule
 
+// PackCalendar is the time of day and the days of a [PackSchedule].
+type PackCalendar = autopack.Calendar
+
 // PackScheduler runs the scheduled packs of one mirror. Its method Status describes them.
 type PackScheduler = autopack.Scheduler
 

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
@@ -52,7 +51,7 @@ func explainBlockage(env startEnv, err error) error {
 	for env.cfg.Cluster == nil && at < len(lines) && strings.HasPrefix(lines[at], " ") { // the backends
 		at++
 	}
-	mayNeedRestore := func(f *running.StorageError) bool { return restorableRefusal(f) != nil || lossyAdvice(f) != "" }
+	mayNeedRestore := func(f *running.StorageError) bool { return restorableRefusal(f) != nil || opening.OfferedLoss(f) != "" }
 	if env.cfg.Cluster != nil && slices.ContainsFunc(running.Failures(err), mayNeedRestore) { // otherwise offerBackups adds it
 		lines = slices.Insert(lines, at, recoveryHint(env))
 	}
@@ -86,23 +85,12 @@ func (env startEnv) decisionNeeds(name string) bool {
 func withoutForce(err error) (all []string) {
 	for _, failure := range running.Failures(err) {
 		text := strings.Join(running.ErrorLines(failure), "\n")
-		if offer := lossyAdvice(failure); offer != "" {
+		if offer := opening.OfferedLoss(failure); offer != "" {
 			text = strings.Replace(text, offer, "", 1)
 		}
 		all = append(all, strings.Split(text, "\n")...)
 	}
 	return all
-}
-
-// lossyAdvice returns the part of a refusal that offers to give up data, or "".
-func lossyAdvice(err error) string {
-	if refusal, ok := errors.AsType[*raidstorage.StartError](err); ok {
-		return opening.Private[*raidstorage.Mirror]().LossyAdvice(refusal)
-	}
-	if refusal, ok := errors.AsType[*forcibleError](err); ok {
-		return "\n" + refusal.offer
-	}
-	return ""
 }
 
 func recoveryHint(env startEnv) string {

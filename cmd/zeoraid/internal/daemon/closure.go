@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/monitor"
 )
@@ -65,7 +66,7 @@ func (s *standalone) reportClosure(ctx context.Context, name string) {
 		if s.closures.of(name).failure != "" {
 			state.Failure = s.whyClosed(name)
 		} else if m, ok := s.opened.CurrentStorages()[name].(*raidstorage.Mirror); ok {
-			state.Condition = outlineOf(m).Condition.String()
+			state.Condition = running.Outline(m).Condition.String()
 		}
 		return state
 	})

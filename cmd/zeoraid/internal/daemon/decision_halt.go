@@ -14,17 +14,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 
-// outlineOf returns only Condition, Blocked, and each backend's Name, State and Reason, which is cheap enough for a poll.
-func outlineOf(m *raidstorage.Mirror) raidstorage.Status {
-	return health.Of(m).(interface{ Outline() raidstorage.Status }).Outline()
-}
-
 // hasFailed reports whether m lacks the backends to commit.
-func hasFailed(m *raidstorage.Mirror) bool { return showsFailure(outlineOf(m)) }
+func hasFailed(m *raidstorage.Mirror) bool { return showsFailure(running.Outline(m)) }
 
 func showsFailure(st raidstorage.Status) bool {
 	return st.Condition == raidstorage.Failed && st.Blocked == ""
@@ -34,7 +29,7 @@ func showsFailure(st raidstorage.Status) bool {
 // that loses its backends in turn keeps the last one in sync, and fails only at its next commit.
 func haltOf(m *raidstorage.Mirror) *points.Halt {
 	isIntact := func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateInSync && !b.MayBeLost() }
-	if st := outlineOf(m); !showsFailure(st) && slices.ContainsFunc(st.Backends, isIntact) {
+	if st := running.Outline(m); !showsFailure(st) && slices.ContainsFunc(st.Backends, isIntact) {
 		return nil
 	}
 	return points.Of(m).Halt(true)

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
@@ -30,7 +31,7 @@ func refuse(reason string, hints ...string) error {
 // forcibleError is a refusal of the loss check, one of whose hints offers to give up commits.
 type forcibleError struct {
 	error
-	offer string
+	opening.LossOffer
 }
 
 func (e *forcibleError) Unwrap() error { return e.error }

@@ -143,7 +143,8 @@ func (o *Opened) mirrorOpener(
 		return nil, err
 	}
 	backupSet.Attach(&cfg)
-	cfg.Siblings, start.TempDirs = o.siblingsOf(v), o.spools[v.Name].dirs
+	siblings.Configure(&cfg, o.siblingsOf(v))
+	start.TempDirs = o.spools[v.Name].dirs
 	if o.term == nil {
 		return standaloneOpener(k, v.Name, cfg, start), nil
 	}

@@ -33,7 +33,7 @@ func (s *spool) dirs() []string { return tempDirsWithout(*s.here.Load(), s.outOf
 // outOfService returns the backends whose disks an operator may unmount at any time.
 func (s *spool) outOfService() (names []string) {
 	if m := s.mirror.Load(); m != nil {
-		for _, b := range m.Status().Backends {
+		for _, b := range Outline(m).Backends { // each uploaded blob asks
 			if b.State == raidstorage.StateFailed || b.State == raidstorage.StateDisabled {
 				names = append(names, b.Name)
 			}

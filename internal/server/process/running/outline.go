@@ -1,0 +1,11 @@
+package running
+
+import (
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+)
+
+// Outline returns only Condition, Blocked, and each backend's Name, State and Reason, which is cheap enough for a poll.
+func Outline(m *raidstorage.Mirror) raidstorage.Status {
+	return health.Of(m).(interface{ Outline() raidstorage.Status }).Outline()
+}
