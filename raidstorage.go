@@ -67,7 +67,7 @@ type Mirror struct {
 	// the membership store, a logger or a subscriber.
 
 	healthLink  // for package zeoserver
-	privateLink //lint:ignore U1000 package config uses it through opening.Private
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 	siblingsLink
 	nativeLink // for View and Transact, and for an outer mirror
 

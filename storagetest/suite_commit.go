@@ -1,7 +1,5 @@
 package storagetest
 
-//lint:file-ignore SA1019 The deprecated names of early votes are still supported.
-
 import (
 	"context"
 	"strings"

@@ -27,7 +27,7 @@ import (
 // The client keeps reconnecting in the background.
 type Storage struct {
 	nativeLink  // queues for Transact, and no pack stamp: the server packs without notice
-	privateLink //lint:ignore U1000 package config uses it through opening.Private
+	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 
 	opts       Options
 	cache      *cache     // nil if disabled
