@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/storage"
@@ -26,7 +27,7 @@ var (
 func (s *Storage) openBlobs(ctx context.Context, dir string, hasHistory bool) (err error) {
 	// Without block sums, the opening after a crash would distrust the sums of the blobs (rule Q10). A mirror's backend
 	// saves them periodically, so its opening does not wait for those of a large log.
-	if (!hasHistory || s.peers == nil) && !s.readOnly && !exists(s.path+indexsaver.SumsSuffix) {
+	if (!hasHistory || s.peers == nil) && !s.readOnly && !osfile.Exists(s.path+indexsaver.SumsSuffix) {
 		s.trySaveSums()
 	}
 	s.blobs, err = blobstore.Open(ctx, dir, blobstore.Options{

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/presence"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
@@ -21,7 +22,7 @@ type orphanReport struct {
 
 // reportOrphans logs the orphans among live.names, and keeps the report for [Storage.Room] until the next count has ended.
 func (s *Storage) reportOrphans(live *liveBlobs) error {
-	if exists(s.path+unsweptSuffix) || exists(s.path+copyingSuffix) { // the log may be about to get their records
+	if osfile.Exists(s.path+unsweptSuffix) || osfile.Exists(s.path+copyingSuffix) { // the log may be about to get their records
 		return nil
 	}
 	end := blobstore.LiveEnd{Last: live.last, Opened: logfile.LockedSince(s.path)}

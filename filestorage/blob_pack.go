@@ -385,7 +385,7 @@ func (s *Storage) finishSweep() error {
 
 // startSweep resumes the sweep of an interrupted pack in the background.
 func (s *Storage) startSweep() {
-	if !exists(s.path + unsweptSuffix) {
+	if !osfile.Exists(s.path + unsweptSuffix) {
 		return
 	}
 	s.packs.interrupted = true
@@ -401,7 +401,7 @@ func (s *Storage) startSweep() {
 
 // resumeSweep removes the blobs that an interrupted pack left behind. The caller holds s.packs.lock.
 func (s *Storage) resumeSweep(ctx context.Context) {
-	if !exists(s.path+unsweptSuffix) || s.blobs == nil {
+	if !osfile.Exists(s.path+unsweptSuffix) || s.blobs == nil {
 		return
 	}
 	n, err := s.sweepOldFile(ctx, s.data.RealPath()+oldSuffix)

@@ -395,7 +395,7 @@ func (w *byteWriter) end() error {
 func isFence(path string, pos int64) (bool, error) {
 	journal, err := os.ReadFile(path + fillJournalSuffix)
 	if err != nil {
-		if isMissing(err) || !exists(path+fillJournalSuffix) {
+		if isMissing(err) || !osfile.Exists(path+fillJournalSuffix) {
 			err = nil
 		}
 		return false, err
@@ -414,7 +414,7 @@ func isFence(path string, pos int64) (bool, error) {
 
 // removeFillJournal ends a byte copy whose unfinished part is durably truncated.
 func (s *Storage) removeFillJournal() error {
-	if s.readOnly || !exists(s.path+fillJournalSuffix) {
+	if s.readOnly || !osfile.Exists(s.path+fillJournalSuffix) {
 		return nil
 	}
 	if s.queue.MustRollBack() {

@@ -26,10 +26,5 @@ func createNumbered(path, suffix string) (*os.File, error) {
 
 func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
-}
-
 // Default permissions. Files next to an existing data file inherit its permissions instead.
 const privateFile = 0o600

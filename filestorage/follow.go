@@ -112,7 +112,8 @@ func (s *Storage) catchUp(ctx context.Context, pathOptional bool) error {
 	}
 	there, err := os.Stat(s.path)
 	unreachable := isMissing(err) || errors.Is(err, fs.ErrPermission)
-	betweenRenames := isMissing(err) && exists(s.path+packSuffix) && exists(s.path+oldSuffix) // Python commits nothing meanwhile
+	// Python commits nothing between the renames of a pack.
+	betweenRenames := isMissing(err) && osfile.Exists(s.path+packSuffix) && osfile.Exists(s.path+oldSuffix)
 	if pathOptional && unreachable || betweenRenames {
 		there, err = here, nil
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -30,7 +31,7 @@ func (s *Storage) offerHooks(blobDir string) {
 		hooks.Stamp = s.stamper.Stamp
 		hooks.NewBlobFilter = func() txlink.BlobFilter { return s.blobs.NewLazyFilter() }
 	}
-	if s.readOnly || blobDir != "" || exists(s.path+blobdir.SumsSuffix) { // otherwise nothing can create that while s is open
+	if s.readOnly || blobDir != "" || osfile.Exists(s.path+blobdir.SumsSuffix) { // otherwise nothing can create that while s is open
 		hooks.BlobList = s.listsBlob
 	}
 	txlink.Set(s, hooks)

@@ -72,7 +72,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 	}
 	// Check before locking, so that a mistyped path leaves no lock file.
 	_, err := os.Stat(path)
-	if isMissing(err) && exists(path+oldSuffix) && exists(path+packSuffix) {
+	if isMissing(err) && osfile.Exists(path+oldSuffix) && osfile.Exists(path+packSuffix) {
 		return nil, fmt.Errorf("%w: a Python process was killed while finishing a pack, and the database is in %s; rename that file to %s, or move it away to create a new database", err, path+oldSuffix, path)
 	}
 	if err != nil && (opts.MustExist || opts.ReadOnly) {
@@ -139,7 +139,7 @@ func openOnce(ctx context.Context, path string, opts Options, wrap func(vfs.File
 
 // checkNotInstalling returns an error while a restore is replacing the file at path and its blobs.
 func checkNotInstalling(path string) error {
-	if journal := path + savedlog.InstallingSuffix; exists(journal) {
+	if journal := path + savedlog.InstallingSuffix; osfile.Exists(journal) {
 		return fmt.Errorf("open %s: a restore has not finished replacing it, as %s shows; zeoraid serve completes that when it starts", path, journal)
 	}
 	return nil
@@ -414,7 +414,7 @@ func (s *Storage) maySkipRewrite(off int64, err error) bool {
 // createWithUmask creates a missing lock file and blob directory with the permissions that the
 // umask allows. See Options.UseUmask.
 func createWithUmask(path string, opts Options) error {
-	if !exists(path) { // otherwise the lock file inherits the data file's permissions
+	if !osfile.Exists(path) { // otherwise the lock file inherits the data file's permissions
 		f, err := os.OpenFile(path+logfile.LockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
 		if err != nil {
 			return err

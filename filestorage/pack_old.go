@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -97,7 +98,7 @@ func (s *Storage) linkOldSums() {
 // saveOldSums gives the old file, which src reads, the sums of all its blocks.
 func (s *Storage) saveOldSums(ctx context.Context, src *source) {
 	old := s.data.RealPath() + oldSuffix
-	if s.packs.dropOld || !exists(old) {
+	if s.packs.dropOld || !osfile.Exists(old) {
 		return
 	}
 	dir, temp := vfs.OS(old), old+indexsaver.SumsTempSuffix
@@ -118,7 +119,7 @@ func (s *Storage) saveOldSums(ctx context.Context, src *source) {
 // saveOldBlobSums gives the old file the sums of its blobs, unless it has them. It precedes the sweep, which frees some.
 func (s *Storage) saveOldBlobSums() {
 	old := s.data.RealPath() + oldSuffix
-	if s.packs.dropOld || s.blobs == nil || !exists(old) || exists(old+blobdir.SumsSuffix) {
+	if s.packs.dropOld || s.blobs == nil || !osfile.Exists(old) || osfile.Exists(old+blobdir.SumsSuffix) {
 		return
 	}
 	if err := s.blobs.SaveOldSums(old); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -38,9 +39,9 @@ func (s *Storage) loadSums(ctx context.Context, size int64, blobDir string) erro
 		s.foreignSums = s.loadSumsBeside(ctx, size, blobDir)
 		return nil
 	}
-	s.rewritten.Store(exists(s.path + savedlog.RewrittenSuffix))
-	s.openedWithoutSums.Store(size > datafs.MagicLen && !exists(s.path+indexsaver.SumsSuffix))
-	hasBlobSums := exists(s.path+blobdir.SumsSuffix) || !s.openedWithoutSums.Load() && blobstore.HasLegacySums(blobDir)
+	s.rewritten.Store(osfile.Exists(s.path + savedlog.RewrittenSuffix))
+	s.openedWithoutSums.Store(size > datafs.MagicLen && !osfile.Exists(s.path+indexsaver.SumsSuffix))
+	hasBlobSums := osfile.Exists(s.path+blobdir.SumsSuffix) || !s.openedWithoutSums.Load() && blobstore.HasLegacySums(blobDir)
 	if blobDir != "" && !hasBlobSums {
 		blobdir.Walk(blobDir, func(blobdir.Name) bool { s.openedWithoutBlobSums.Store(true); return false })
 	}

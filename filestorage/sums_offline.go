@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
@@ -25,13 +26,13 @@ func (s *Storage) loadSumsBeside(ctx context.Context, size int64, blobDir string
 		// Without block sums, trust the blob sums only if their table is beside the log, or if the log is a saved one:
 		// version 0.7 saves a log with only the sums of its blobs.
 		_, isSaved := savedlog.Live(s.path)
-		return !isSaved && !exists(s.path+blobdir.SumsSuffix)
+		return !isSaved && !osfile.Exists(s.path+blobdir.SumsSuffix)
 	}
 	if rewritten, _ := s.wasRewritten(ctx, size); rewritten {
 		s.f.DropSums()
 		return size > datafs.MagicLen // an empty log has no blobs of its own
 	}
-	return exists(s.path+savedlog.RewrittenSuffix) && blobstore.HasLegacySums(blobDir)
+	return osfile.Exists(s.path+savedlog.RewrittenSuffix) && blobstore.HasLegacySums(blobDir)
 }
 
 // audit finds the damaged blocks of a storage's file.

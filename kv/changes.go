@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -119,11 +120,11 @@ func (f *finder) find(key string) (storage.OID, error) {
 // examine compares the two revisions of a written object, which need not belong to any bucket.
 func (c *comparison) examine(oid storage.OID) error {
 	old, err := c.before.s.peek(oid)
-	if err != nil && !isMissing(err) {
+	if err != nil && !answer.IsNotFound(err) {
 		return err
 	}
 	record, err := c.after.s.peek(oid)
-	if err != nil && !isMissing(err) {
+	if err != nil && !answer.IsNotFound(err) {
 		return err
 	}
 	some := record

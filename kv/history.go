@@ -3,6 +3,7 @@ package kv
 import (
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -55,7 +56,7 @@ func (b *Bucket) History(key string) iter.Seq2[storage.TxnInfo, error] {
 			return
 		}
 		for info, err := range b.s.tx.History(m.oid) {
-			if isMissing(err) { // this transaction has added the key
+			if answer.IsNotFound(err) { // this transaction has added the key
 				return
 			}
 			if err == nil && info.Size == 0 { // an undo of the addition, which was itself undone

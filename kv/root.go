@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -45,7 +46,7 @@ func decodeRoot(record []byte) (*rootObject, error) {
 
 func (s *session) loadRoot() (*rootObject, error) {
 	record, err := s.peek(0)
-	if isMissing(err) {
+	if answer.IsNotFound(err) {
 		record = []byte(emptyRoot)
 	} else if err != nil {
 		return nil, err

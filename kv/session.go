@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/storage"
@@ -75,14 +75,9 @@ func (s *session) peek(oid storage.OID) ([]byte, error) {
 	return opening.Private[*storage.Tx]().Peek(s.tx, oid)
 }
 
-// isMissing reports whether err says that an object does not exist. The failure of a storage may also wrap a NotFoundError.
-func isMissing(err error) bool {
-	return err != nil && errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
-}
-
 // dangling converts the error for the target of a reference, so that damage does not pass for a missing key.
 func dangling(err error) error {
-	if isMissing(err) {
+	if answer.IsNotFound(err) {
 		return errors.New("a reference is dangling: " + err.Error())
 	}
 	return err

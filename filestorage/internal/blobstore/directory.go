@@ -573,11 +573,6 @@ const privateDir = 0o700
 
 func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
-}
-
 func ignoreMissing(err error) error {
 	if isMissing(err) {
 		return nil

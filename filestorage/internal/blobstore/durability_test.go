@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -128,7 +129,7 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 		"copy in place of a link": func(t *testing.T, a *replica) ([]string, error) {
 			to := a.Path(next.OID, next.TID)
 			err := a.Hooks().Copy(a.path(), to)
-			if err != nil && exists(to) {
+			if err != nil && osfile.Exists(to) {
 				t.Error("a copy that may be incomplete has its name")
 			}
 			return []string{to}, errors.Join(err, a.dir.syncDir(filepath.Dir(to)))
@@ -158,7 +159,7 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 			old := a.dir.old().file(far.OID, far.TID)
 			check(t, errors.Join(os.MkdirAll(filepath.Dir(old), 0o700), os.Link(a.path(), old)))
 			err := removeOldBlobs(t, a)
-			if err != nil && !exists(old) {
+			if err != nil && !osfile.Exists(old) {
 				t.Error("the old file is gone, although the new one may not last")
 			}
 			return []string{a.Path(far.OID, far.TID)}, err
@@ -168,7 +169,7 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 			check(t, errors.Join(os.Mkdir(filepath.Dir(lawn), 0o700), os.Link(a.path(), lawn)))
 			a.dir.mixed = true
 			err := a.unifyLayout(t.Context())
-			if err != nil && !exists(lawn) {
+			if err != nil && !osfile.Exists(lawn) {
 				t.Error("the old name is gone, although the new one may not last")
 			}
 			return []string{a.Path(far.OID, far.TID)}, err
@@ -250,7 +251,7 @@ func TestFailedSyncOfBulkBlobsIsPermanent(t *testing.T) {
 				t.Errorf("after the failure of sync %d, blob %v counts as durable", failing, name)
 			}
 		}
-		if failing == 1 && exists(s.Path(one.OID, one.TID)) {
+		if failing == 1 && osfile.Exists(s.Path(one.OID, one.TID)) {
 			t.Error("a file that may be incomplete has its name")
 		}
 	}
@@ -260,7 +261,7 @@ func TestFailedSyncOfBulkBlobsIsPermanent(t *testing.T) {
 func TestRemovalOfAnOrphanIsDurable(t *testing.T) {
 	s, synced := openStore(t, t.TempDir()), false
 	path := commit(t, s, one, "orphan")
-	s.Hooks().SetSync(func(f *os.File) error { synced = f.Name() == filepath.Dir(path) && !exists(path); return nil })
+	s.Hooks().SetSync(func(f *os.File) error { synced = f.Name() == filepath.Dir(path) && !osfile.Exists(path); return nil })
 	if check(t, s.RemoveOrphan(one, func() (bool, error) { return false, nil })); !synced {
 		t.Error("the directory was not synced")
 	}

@@ -119,13 +119,13 @@ func (f *Files) Add(ctx context.Context, oid storage.OID, tid storage.TID, blob 
 		err = s.protectBlob(oid, temp)
 	}
 	damaged = heal.DamageOf(end.err) != nil
-	isOther, isUseless := want != nil && !want.equal(sum), damaged && (f.table == nil || exists(path))
+	isOther, isUseless := want != nil && !want.equal(sum), damaged && (f.table == nil || osfile.Exists(path))
 	if err != nil || isOther || isUseless {
 		return false, false, errors.Join(err, temp.Close(), os.Remove(temp.Name()))
 	}
 	f.syncs.Go(func() error {
 		err := errors.Join(temp.Sync(), temp.Close())
-		if err != nil || f.table == nil && exists(path) {
+		if err != nil || f.table == nil && osfile.Exists(path) {
 			return errors.Join(err, os.Remove(temp.Name()))
 		}
 		if f.table != nil { // first, so that no crash leaves damage without its sums

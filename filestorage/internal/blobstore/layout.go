@@ -69,7 +69,7 @@ func (s *Store) unifyLayout(ctx context.Context) error {
 	}
 	for name, err := range other.all() {
 		storage.StillOpening(ctx)
-		if err = errors.Join(err, ctx.Err()); err == nil && !exists(d.file(name.OID, name.TID)) {
+		if err = errors.Join(err, ctx.Err()); err == nil && !osfile.Exists(d.file(name.OID, name.TID)) {
 			err = d.adopt(other, name)
 			moved++
 		}

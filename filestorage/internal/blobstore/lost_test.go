@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -63,7 +64,7 @@ func TestDamagedReplacementHasItsSumsBeforeItsName(t *testing.T) {
 	check(t, err)
 	table, inTime := target.dir.table, false
 	table.durable, table.syncFile = true, func(*os.File) error {
-		inTime = !exists(target.path())
+		inTime = !osfile.Exists(target.path())
 		return nil
 	}
 	_, err = staged.Place(t.Context(), "")

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,7 +24,7 @@ const maxArbitrated = 1 << 30
 
 // HasLegacySums reports whether the blob directory at path, which may be empty, has a table of version 0.7.
 func HasLegacySums(path string) bool {
-	return path != "" && exists(filepath.Join(path, blobdir.ReleasedSums))
+	return path != "" && osfile.Exists(filepath.Join(path, blobdir.ReleasedSums))
 }
 
 // removeReleased durably removes that table.

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/storage"
@@ -78,7 +79,7 @@ func TestListingRemovesOnlyTemporaryFilesOfEarlierSessions(t *testing.T) {
 	_, err := a.List(t.Context())
 	check(t, err)
 	for path, stays := range files {
-		if exists(path) != stays {
+		if osfile.Exists(path) != stays {
 			t.Errorf("%s stays: %t", path, !stays)
 		}
 	}
@@ -154,8 +155,8 @@ func TestPackRescuesTheLastCopyOfABlob(t *testing.T) {
 			a, b := pair(t, "good")
 			placeFile(t, a.dir.old().file(one.OID, one.TID), "good")
 			c.prepare(a, b)
-			if check(t, removeOldBlobs(t, a)); exists(a.path()) != c.rescued || exists(a.dir.old().path) {
-				t.Errorf("rescued: %t, the old directory is left: %t", exists(a.path()), exists(a.dir.old().path))
+			if check(t, removeOldBlobs(t, a)); osfile.Exists(a.path()) != c.rescued || osfile.Exists(a.dir.old().path) {
+				t.Errorf("rescued: %t, the old directory is left: %t", osfile.Exists(a.path()), osfile.Exists(a.dir.old().path))
 			}
 		})
 	}

@@ -194,7 +194,7 @@ func (s *Store) keep(name Name, path string) (string, error) {
 		return "", err
 	}
 	var kept string
-	for i := 0; i == 0 || exists(kept) || exists(kept+setaside.CopySuffix); i++ {
+	for i := 0; i == 0 || osfile.Exists(kept) || osfile.Exists(kept+setaside.CopySuffix); i++ {
 		kept = filepath.Join(dir, fmt.Sprintf("%v-%v.%d", name.OID, name.TID, i))
 	}
 	if os.Link(from, kept) != nil { // the target of a symbolic link may have another owner or file system

@@ -59,7 +59,7 @@ func DiscardSaved(path string) error {
 func (d *directory) makeSavedDir(path string) error {
 	prefix := savedlog.HiddenBlobs(d.path)
 	hidden, saved := prefix+filepath.Ext(path), path+savedlog.BlobsSuffix
-	if exists(hidden) { // its saved log was deleted
+	if osfile.Exists(hidden) { // its saved log was deleted
 		hidden = prefix + savedlog.NextSuffix(prefix)
 	}
 	if !d.isPresent() || d.makeDir(hidden, d.mode()) != nil { // through d, to get its owner

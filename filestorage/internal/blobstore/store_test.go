@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -102,8 +103,8 @@ func TestContentsAreSyncedBeforeTheNameAndTheNameBeforeTheVoteReturns(t *testing
 	final := s.Path(1, 1)
 	var contents, name bool
 	s.Hooks().SetSync(func(f *os.File) error {
-		contents = contents || isTemp(filepath.Base(f.Name())) && !exists(final)
-		name = name || f.Name() == filepath.Dir(final) && exists(final)
+		contents = contents || isTemp(filepath.Base(f.Name())) && !osfile.Exists(final)
+		name = name || f.Name() == filepath.Dir(final) && osfile.Exists(final)
 		return nil
 	})
 	if commit(t, s, Name{1, 1}, "one"); !contents || !name {
@@ -115,7 +116,7 @@ func TestBulkBlobIsNamedBetweenTwoSyncsWhenItIsRead(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	var named []bool
 	s.Hooks().SetUnwritten(0)
-	s.Hooks().SetBulk(0, func(*os.File) error { named = append(named, exists(s.Path(1, 1))); return nil })
+	s.Hooks().SetBulk(0, func(*os.File) error { named = append(named, osfile.Exists(s.Path(1, 1))); return nil })
 	finish(t, s, stage(t, s, Upload{OID: 1, Deferred: true}, "one"), Name{1, 1}, true)
 	if wantBlob(t, s, Name{1, 1}, "one"); !slices.Equal(named, []bool{false, true}) {
 		t.Errorf("the name existed at the syncs: %v", named)

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
@@ -83,7 +84,7 @@ func TestMoveOfTheReleasedTableSurvivesACrashAtEachStep(t *testing.T) {
 				check(t, os.WriteFile(own, table, 0o600))
 			}
 		})
-		if exists(a.releasedTable()) || exists(a.dir.table.path()+tableTempSuffix) {
+		if osfile.Exists(a.releasedTable()) || osfile.Exists(a.dir.table.path()+tableTempSuffix) {
 			t.Errorf("after step %d, a file is left over", step)
 		}
 		a.wantChecked(t)

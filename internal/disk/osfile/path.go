@@ -16,6 +16,18 @@ func Absolute(path string) string {
 	return abs
 }
 
+// Exists reports whether path certainly exists, even if it is a symbolic link that leads nowhere.
+func Exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// TargetExists is like [Exists], but follows a symbolic link.
+func TargetExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
 // MayExist returns false only if path is known to be missing.
 func MayExist(path string) bool {
 	_, err := os.Stat(path)
@@ -26,7 +38,7 @@ func MayExist(path string) bool {
 func Existing(dir string, names ...string) (paths []string) {
 	for _, name := range names {
 		path := filepath.Join(dir, name)
-		if _, err := os.Stat(path); err == nil {
+		if TargetExists(path) {
 			paths = append(paths, path)
 		}
 	}

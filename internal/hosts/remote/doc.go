@@ -10,9 +10,8 @@
 //
 // Every connection begins with a handshake that carries the term (handshake.go). Loads and commits
 // then use the ZEO protocol, and the operations that it lacks use RPCs (rpc.go). The log is read as a
-// stream (stream.go), and a resync writes it as one (append.go, bytes.go). A standby forwards its clients'
-// requests to the leader over the same port. A backend that fails a checksum reads the other copies
-// through the leader (peers.go).
+// stream (stream.go), and a resync writes it as one (append.go, bytes.go). A backend that fails a checksum
+// reads the other copies through the leader (peers.go).
 //
 // Hosts of different releases work in one cluster, so the protocol can only be extended. Package
 // tests/compat checks that.

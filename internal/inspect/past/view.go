@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
@@ -57,17 +57,13 @@ func (v *View) Supports(capability reflect.Type) bool { return storage.Supports(
 func (v *View) checked(ctx context.Context, replaced bool, err error) error {
 	packed := v.checkHorizon()
 	mayHaveMissedPack := err == nil && replaced && v.mirror == nil
-	if packed == nil && (isNotFound(err) || mayHaveMissedPack) {
+	if packed == nil && (answer.IsNotFound(err) || mayHaveMissedPack) {
 		packed = v.probe(ctx)
 	}
 	if packed != nil {
 		return packed
 	}
 	return err
-}
-
-func isNotFound(err error) bool {
-	return errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
 }
 
 // LoadBefore implements [storage.Storage].

@@ -54,7 +54,7 @@ func (id Identity) workingDir(server Identity) string {
 		candidates = slices.Insert(candidates, 0, current)
 	}
 	for _, dir := range candidates {
-		if slices.ContainsFunc(relative, func(path string) bool { return exists(filepath.Join(dir, path)) }) {
+		if slices.ContainsFunc(relative, func(path string) bool { return osfile.TargetExists(filepath.Join(dir, path)) }) {
 			return dir
 		}
 	}
@@ -77,9 +77,4 @@ func sameEntry(a, b string) bool {
 	first, err := os.Stat(filepath.Dir(a))
 	second, otherErr := os.Stat(filepath.Dir(b))
 	return err == nil && otherErr == nil && os.SameFile(first, second)
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }

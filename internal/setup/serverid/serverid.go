@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // diskTimeout bounds a comparison. That of a server with its own file normally needs no disk.
@@ -154,7 +155,7 @@ func (id Identity) isFileOf(server Identity) bool {
 	}
 	isOtherSiteHere := func(s Storage) bool { // one file can serve a site in each working directory
 		dir, _ := filepath.Abs(s.StateDir)
-		return !filepath.IsAbs(s.StateDir) && exists(s.StateDir) && !server.UsesStateDir(dir)
+		return !filepath.IsAbs(s.StateDir) && osfile.TargetExists(s.StateDir) && !server.UsesStateDir(dir)
 	}
 	return !slices.ContainsFunc(id.Storages, isOtherSiteHere)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 )
 
@@ -60,7 +61,7 @@ func (m *Mirror) blobDirs(ctx context.Context) (all []staging.BlobDir) {
 			dirs = []staging.BlobDir{{Log: logPath, Path: logPath + savedlog.BlobsSuffix, Related: isRelated}}
 		}
 		present, _ := deadline.Call(ctx, deadline.Abandoning(examine.Timeout), func(context.Context) ([]staging.BlobDir, error) {
-			return filter(dirs, func(d staging.BlobDir) bool { return exists(d.Path) }), nil
+			return filter(dirs, func(d staging.BlobDir) bool { return osfile.TargetExists(d.Path) }), nil
 		})
 		all = append(all, present...)
 	}

@@ -62,8 +62,8 @@ func (p *Plan) checkLink(context.Context) error {
 	for _, m := range p.Mirrors {
 		ours := cmdline.Path(m.here.StateDir)
 		theirs := filepath.Join(filepath.Dir(target), filepath.Base(ours))
-		isUnusedDefault := filepath.Dir(ours) == filepath.Dir(link) && !exists(ours)
-		if isUnusedDefault && exists(filepath.Join(theirs, "lock")) {
+		isUnusedDefault := filepath.Dir(ours) == filepath.Dir(link) && !osfile.TargetExists(ours)
+		if isUnusedDefault && osfile.TargetExists(filepath.Join(theirs, "lock")) {
 			return location.Refuse("repeat the command with -config "+plaintext.Typed(target)+"; if that is another site's, first create "+plaintext.Typed(ours),
 				"%s is a symbolic link, and a server has its state directory next to the target, in %s", link, theirs)
 		}
@@ -75,7 +75,7 @@ func (p *Plan) checkLink(context.Context) error {
 // started with a link to the configuration, or with a copy of it.
 func (p *Plan) warnOfUnseenServer(context.Context) error {
 	for _, m := range p.restored() {
-		if p.Running || exists(filepath.Join(m.here.StateDir, "lock")) {
+		if p.Running || osfile.TargetExists(filepath.Join(m.here.StateDir, "lock")) {
 			continue
 		}
 		for _, v := range m.here.Members {
@@ -152,7 +152,7 @@ func (p *Plan) checkDirs(ctx context.Context) error {
 // firstIn returns the first of the relative paths that exists in dir, or "".
 func firstIn(dir string, paths []string) string {
 	for _, path := range paths {
-		if path = filepath.Join(dir, path); exists(path) {
+		if path = filepath.Join(dir, path); osfile.TargetExists(path) {
 			return path
 		}
 	}

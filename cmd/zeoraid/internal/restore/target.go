@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -32,7 +33,7 @@ func (m *Mirror) isDisabled(s *Source) bool {
 
 // drawbacks lists the reasons not to restore into the local file backend s, the gravest first.
 func (m *Mirror) drawbacks(s *Source) []bool {
-	isBroken := !s.hasData() && (s.Problem != "" || !exists(filepath.Dir(s.file().Path)))
+	isBroken := !s.hasData() && (s.Problem != "" || !osfile.TargetExists(filepath.Dir(s.file().Path)))
 	return []bool{
 		s.Unwritable != "",
 		m.isDisabled(s),
@@ -86,11 +87,6 @@ func whyUnwritable(f *config.FileStorage) string {
 		}
 	}
 	return ""
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }
 
 // assign sets Mirror.Choice.
@@ -202,7 +198,7 @@ func (p *Plan) NewDirs() (all []string) {
 		}
 	}
 	slices.Sort(all)
-	return slices.DeleteFunc(slices.Compact(all), exists)
+	return slices.DeleteFunc(slices.Compact(all), osfile.TargetExists)
 }
 
 // isUnused reports whether m is left out of a restore because it has never had data. Only a backup can show that: without

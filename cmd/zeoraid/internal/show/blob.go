@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -42,7 +43,7 @@ func (p *Printer) Blob(ctx context.Context, at storage.TID, path Path, file stri
 // explainBlob adds advice to an error of reading the blob of r.
 func explainBlob(err error, r *objpath.Record, source storage.Storage) error {
 	switch {
-	case isNotFound(err) || errors.Is(err, errors.ErrUnsupported):
+	case answer.IsNotFound(err) || errors.Is(err, errors.ErrUnsupported):
 		return location.Refuse("if SOURCE is a file, check -blob-dir; otherwise try an archive as SOURCE",
 			"%s lacks the blob of object %v at %v", source.Name(), r.OID, r.Serial)
 	case heal.DamageOf(err) != nil:

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
@@ -159,7 +160,7 @@ func (h *history) deletionOf(ctx context.Context, oid storage.OID, at storage.TI
 		if errors.Is(err, errors.ErrUnsupported) {
 			break
 		}
-		if err != nil && !isNotFound(err) {
+		if err != nil && !answer.IsNotFound(err) {
 			return 0, err
 		}
 		for _, rev := range revisions {

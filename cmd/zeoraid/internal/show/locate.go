@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/storage"
@@ -27,7 +28,7 @@ func (pl *pipeline) locate(ctx context.Context, it *item, alone bool) (outage er
 	}
 	open := objpath.Opener(func(oid storage.OID) (*objpath.Record, error) {
 		r, err := pl.parents.Open(ctx, oid, it.tid, parentBytes)
-		if err != nil && !isNotFound(err) && !errtype.Is[*objpath.RecordError](err) {
+		if err != nil && !answer.IsNotFound(err) && !errtype.Is[*objpath.RecordError](err) {
 			outage = err
 		}
 		return r, err

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -63,7 +64,7 @@ func (r *resolver) opener(ctx context.Context) objpath.Opener {
 		record, err := r.reader.Open(ctx, oid, r.at, objpath.AnySize)
 		if bad, ok := errors.AsType[*objpath.RecordError](err); ok {
 			r.newest = max(r.newest, bad.TID)
-		} else if isNotFound(err) {
+		} else if answer.IsNotFound(err) {
 			err = fmt.Errorf("object %v %w at transaction %v", oid, errMissing, r.at)
 		} else if err == nil {
 			r.newest = max(r.newest, record.Serial)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/inspect/objpath"
@@ -54,7 +55,7 @@ func (p *Printer) checkNotPacked(ctx context.Context, at storage.TID) error {
 // a [*objpath.RecordError] if only this record is unreadable.
 func (p *Printer) load(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	rev, err := p.Source.LoadBefore(ctx, oid, before)
-	if err != nil && !isNotFound(err) {
+	if err != nil && !answer.IsNotFound(err) {
 		// Servers report damage in various ways. It differs from an outage in that other requests succeed.
 		if _, outage := p.Source.LastTID(ctx); outage != nil {
 			return rev, err
@@ -64,7 +65,7 @@ func (p *Printer) load(ctx context.Context, oid storage.OID, before storage.TID)
 	switch {
 	case err == nil:
 		return rev, nil
-	case isNotFound(err):
+	case answer.IsNotFound(err):
 		return storage.Revision{}, nil
 	case ctx.Err() != nil || storage.Classify(err) == storage.ClassRefusal:
 		return rev, err
@@ -86,10 +87,6 @@ func (p *Printer) decode(l *line, record []byte) (*zodb.Object, error) {
 	o, memory, err := opening.Private[*zodb.Decoder]().Decode(d, record, maxBytes)
 	l.memory += memory
 	return o, err
-}
-
-func isNotFound(err error) bool {
-	return errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
 }
 
 func (p *Printer) write(lines []byte) error {

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -61,7 +62,7 @@ func (g Gaps) Find(dir string, records iter.Seq2[storage.Record, error]) error {
 			if !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
-			if isBlob || exists(filepath.Dir(path)) { // an encoded record hides its class, but only a blob has a directory
+			if isBlob || osfile.Exists(filepath.Dir(path)) { // an encoded record hides its class, but only a blob has a directory
 				mu.Lock()
 				defer mu.Unlock()
 				g[id] = Missing

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -59,7 +60,7 @@ func TestDeletedRedundantReplicaIsNotSaved(t *testing.T) {
 		m, stop := mirrorOf(t, c.exported, a, b)
 		if check(t, os.Remove(a.Path)); c.refill {
 			tryVote(t, m)
-			testutil.Eventually(t, time.Minute, 10*time.Millisecond, "the resync", func() bool { return exists(a.Path) })
+			testutil.Eventually(t, time.Minute, 10*time.Millisecond, "the resync", func() bool { return osfile.Exists(a.Path) })
 		}
 		if stop(); len(location.SavedFiles(a.Path)) > 0 {
 			t.Errorf("%+v: the file was saved", c)

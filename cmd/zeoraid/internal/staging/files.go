@@ -13,12 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
-// exists reports whether anything is at path, even a dangling symbolic link.
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
-}
-
 // sizeOf returns the size of the file at path, or 0 if there is none.
 func sizeOf(path string) int64 {
 	if info, err := os.Stat(path); err == nil {
@@ -37,7 +31,7 @@ func remove(path string) error {
 
 // makeDir durably creates path and its missing parents.
 func makeDir(path string, mode fs.FileMode) error {
-	if path = filepath.Clean(path); exists(path) || path == filepath.Dir(path) {
+	if path = filepath.Clean(path); osfile.Exists(path) || path == filepath.Dir(path) {
 		return nil
 	}
 	if err := makeDir(filepath.Dir(path), mode); err != nil {
@@ -66,7 +60,7 @@ func (b Backend) makeBlobDir(path string) error {
 
 // symlink durably makes path lead to target, unless path exists.
 func symlink(target, path string) error {
-	if err := os.Symlink(mounts.Resolve(target), path); err != nil && !exists(path) {
+	if err := os.Symlink(mounts.Resolve(target), path); err != nil && !osfile.Exists(path) {
 		return err
 	}
 	return osfile.SyncParent(path)

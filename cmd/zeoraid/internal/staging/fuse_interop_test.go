@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 )
 
@@ -20,12 +21,12 @@ func TestStagedDataIsInstalledOrDiscardedOnFUSE(t *testing.T) {
 	s.add(1)
 	s.mustStage(s.live(), at)
 	check(t, s.Discard())
-	if exists(s.stagingDir()) {
+	if osfile.Exists(s.stagingDir()) {
 		t.Error("the discarded staging area is left")
 	}
 	s.restore(s.live(), at)
 	wantContents(t, s.live(), want)
-	if exists(s.stagingDir()) {
+	if osfile.Exists(s.stagingDir()) {
 		t.Error("the installed staging area is left")
 	}
 }

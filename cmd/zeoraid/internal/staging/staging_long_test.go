@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 )
 
@@ -89,7 +90,7 @@ func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
 		s.stagingDir(): false, s.stagedBlobDir(): false, s.Path + placement.MarkerSuffix: false, s.Path + ".index": true, s.Path + ".tr0.blobs": true,
 		target: shape == "other disks", filepath.Join(s.BlobDir, "0x65"): shape == "lawn",
 	} {
-		if exists(path) != want {
+		if osfile.Exists(path) != want {
 			t.Fatalf("%s exists: %v", path, !want)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -184,7 +185,7 @@ func TestStagingDoesNotFillTheDisk(t *testing.T) {
 		return 1 << 30, 1 << 30, nil
 	})
 	wantError(t, err, "does not fit")
-	if exists(s.stagedBlobDir()) || exists(filepath.Dir(s.stagedLog())) {
+	if osfile.Exists(s.stagedBlobDir()) || osfile.Exists(filepath.Dir(s.stagedLog())) {
 		t.Error("the staged data still takes space")
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -170,7 +171,7 @@ func isUndelete(txn storage.TxnInfo) bool {
 // history returns the latest transactions that wrote oid in the destination, if it can list any.
 func (u *undeleter) history(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	history, err := storage.Forwarder{Inner: u.Storage}.History(ctx, oid, limit)
-	if isNotFound(err) || errors.Is(err, errors.ErrUnsupported) {
+	if answer.IsNotFound(err) || errors.Is(err, errors.ErrUnsupported) {
 		return nil, nil
 	}
 	return history, err

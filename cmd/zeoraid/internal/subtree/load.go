@@ -5,13 +5,14 @@ import (
 	"errors"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // load is LoadBefore, but returns a zero revision for an object that does not exist.
 func load(ctx context.Context, s storage.Storage, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	rev, err := s.LoadBefore(ctx, oid, before)
-	if isNotFound(err) {
+	if answer.IsNotFound(err) {
 		return storage.Revision{}, nil
 	}
 	return rev, err
@@ -73,7 +74,7 @@ type pendingLoad struct {
 }
 
 func (l *pendingLoad) Loaded(rev storage.Revision, err error) {
-	if missing, ok := errors.AsType[*storage.NotFoundError](err); ok && isNotFound(err) {
+	if missing, ok := errors.AsType[*storage.NotFoundError](err); ok && answer.IsNotFound(err) {
 		l.later = missing.Later
 	} else {
 		l.Revision, l.err = rev, err

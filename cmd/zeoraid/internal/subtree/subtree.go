@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
@@ -88,7 +88,7 @@ func newReader(ctx context.Context, sel Selection) (_ *reader, err error) {
 	}
 	r.Before = r.report.State + 1
 	top, err := r.Source.LoadBefore(ctx, r.OID, r.Before)
-	if isNotFound(err) {
+	if answer.IsNotFound(err) {
 		return nil, location.Refuse(`"zeoraid log -unlinked TID" lists the objects that a transaction removed; if a pack has removed this one, use an archive as SOURCE`,
 			"object %v does not exist at transaction %v", r.OID, r.report.State)
 	}
@@ -131,7 +131,7 @@ func (r *reader) openBlob(ctx context.Context, o object, sources ...storage.Stor
 			continue
 		}
 		blob, err := open()
-		if !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
+		if !answer.IsNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
 			return blob, err
 		}
 	}
@@ -154,10 +154,6 @@ func isDamaged(ctx context.Context, open func() (io.ReadCloser, error)) bool {
 		_, err = io.Copy(io.Discard, &blobReader{ctx.Err, blob, new(int64)})
 	}
 	return heal.DamageOf(err) != nil
-}
-
-func isNotFound(err error) bool {
-	return errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
 }
 
 // blobReader counts the bytes of a blob, and lets an interrupt stop the copy of a large one.

@@ -21,6 +21,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
@@ -276,7 +277,7 @@ func (u *undeleter) commit(ctx context.Context, txn storage.Txn) error {
 		return err
 	}
 	_, err := txn.Vote(ctx)
-	if errtype.Is[*storage.ConflictError](err) || errtype.Is[*storage.ReadConflictError](err) || isNotFound(err) {
+	if errtype.Is[*storage.ConflictError](err) || errtype.Is[*storage.ReadConflictError](err) || answer.IsNotFound(err) {
 		return fmt.Errorf("%w: %v", errChanged, err)
 	}
 	if err == nil {

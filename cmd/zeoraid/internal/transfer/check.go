@@ -60,7 +60,7 @@ func describe(tid storage.TID) string { return pointintime.Describe(tid, time.Lo
 func checkDistinct(job Job) error {
 	source, dest := job.Source, job.Dest
 	switch {
-	case job.NewFile && exists(dest.Target):
+	case job.NewFile && osfile.Exists(dest.Target):
 		return errExists(dest.Target)
 	case source.Kind != dest.Kind:
 	case source == dest || source.Kind != location.Server && sameFile(source.Target, dest.Target):
@@ -118,7 +118,7 @@ func (c *copier) checkState(ctx context.Context) error {
 
 // openDest opens the destination for writing, after every check that needs no write access.
 func (c *copier) openDest(ctx context.Context, through storage.TID) (err error) {
-	if c.Dest.Kind == location.File && !exists(c.Dest.Target) && !c.related {
+	if c.Dest.Kind == location.File && !osfile.Exists(c.Dest.Target) && !c.related {
 		return c.createFile(ctx, through)
 	}
 	if c.NewFile {
@@ -148,7 +148,7 @@ func (c *copier) createFile(ctx context.Context, through storage.TID) (err error
 		return err
 	}
 	// Checking an archive again would open the segments that the partial file already holds.
-	if c.Source.Kind != location.Archive || !exists(f.partial()) {
+	if c.Source.Kind != location.Archive || !osfile.Exists(f.partial()) {
 		if err := c.checkBlobs(ctx, 0, through, f.blobDir != ""); err != nil {
 			return err
 		}
@@ -323,7 +323,7 @@ func (c *copier) checkArchive(ctx context.Context, source *location.Archived, de
 		return c.errDestWithoutBlobs()
 	}
 	c.size = sum.Bytes
-	if c.Dest.Kind == location.File && !exists(c.Dest.Target) {
+	if c.Dest.Kind == location.File && !osfile.Exists(c.Dest.Target) {
 		// Only a warning, because a file system may compress.
 		if free, total, err := osfile.DiskSpace(filepath.Dir(c.Dest.Target)); err == nil && total > 0 && free < sum.Bytes {
 			c.Warn(fmt.Sprintf("%v needs about %s, but only %s are free", c.Dest, plaintext.Size(sum.Bytes), plaintext.Size(free)))

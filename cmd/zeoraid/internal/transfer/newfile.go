@@ -57,8 +57,8 @@ func (f newFile) check() error {
 	if _, err := os.Stat(filepath.Dir(f.path)); err != nil {
 		return err
 	}
-	if exists(f.partial()) {
-		if exists(f.differsNote()) {
+	if osfile.Exists(f.partial()) {
+		if osfile.Exists(f.differsNote()) {
 			return refuseResume(restartHint, "%s has failed its comparison with the source", f.partial())
 		}
 		switch noted, err := os.ReadFile(f.blobNote()); {
@@ -82,7 +82,7 @@ func (f newFile) check() error {
 // CheckUnused returns an error if blobDir, which may be empty, holds other blobs than those of an
 // interrupted copy to path, or if that copy was to end at an earlier time.
 func CheckUnused(path, blobDir string) (err error) {
-	if f := (newFile{path: path}); exists(f.partial()) && exists(f.earlierNote()) {
+	if f := (newFile{path: path}); osfile.Exists(f.partial()) && osfile.Exists(f.earlierNote()) {
 		return location.Refuse("repeat its command to complete it, or remove that file",
 			"an unfinished restore to an earlier time has left %s", f.partial())
 	}
@@ -96,13 +96,13 @@ func CheckUnused(path, blobDir string) (err error) {
 
 // open creates or reopens the partial file.
 func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
-	fresh := !exists(f.partial())
+	fresh := !osfile.Exists(f.partial())
 	s, err := filestorage.Open(ctx, f.partial(), filestorage.Options{BlobDir: f.blobDir, UseUmask: f.useUmask})
 	if err != nil {
 		return nil, err
 	}
 	switch {
-	case f.blobDir != "" && (fresh || !exists(f.blobNote())):
+	case f.blobDir != "" && (fresh || !osfile.Exists(f.blobNote())):
 		err = writeDurably(f.blobNote(), f.blobDir)
 	case fresh:
 		err = remove(f.blobNote())
@@ -125,7 +125,7 @@ func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 
 // publish gives the closed partial file its final name, unless that name has been taken meanwhile.
 func (f newFile) publish() error {
-	if exists(f.path) {
+	if osfile.Exists(f.path) {
 		return location.Refuse("the complete copy is "+f.partial(), "%s was created by another process during the copy", f.path)
 	}
 	// The index and the sums go first, so that those of an earlier file never describe this one.
@@ -183,7 +183,7 @@ func (f newFile) discard() (err error) {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.
-	for n := 0; err == nil && exists(f.partial()+".torn"+strconv.Itoa(n)); n++ {
+	for n := 0; err == nil && osfile.Exists(f.partial()+".torn"+strconv.Itoa(n)); n++ {
 		err = remove(f.partial() + ".torn" + strconv.Itoa(n))
 	}
 	return errors.Join(err, osfile.SyncParent(f.path))
@@ -207,12 +207,6 @@ func writeDurably(path, text string) error {
 	}
 	_, err = f.WriteString(text)
 	return errors.Join(err, f.Sync(), f.Close(), osfile.SyncParent(path))
-}
-
-// exists reports whether anything is at path, even a dangling symbolic link.
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
 }
 
 func remove(path string) error {

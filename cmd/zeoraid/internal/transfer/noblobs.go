@@ -29,7 +29,7 @@ func checkBlobOptions(job Job) error {
 	switch {
 	case job.Follow:
 		return location.Refuse(hint, "%s and -follow exclude each other", option)
-	case job.Dest.Kind != location.File || exists(job.Dest.Target):
+	case job.Dest.Kind != location.File || osfile.Exists(job.Dest.Target):
 		return location.Refuse(hint, "%s needs a new file as the destination, which %v is not", option, job.Dest)
 	case job.Dest.BlobDir == "":
 		return location.Refuse(destBlobDirHint(job)+"; a server needs it even if it is empty", "%s needs a new blob directory for %v", option, job.Dest)
@@ -40,7 +40,7 @@ func checkBlobOptions(job Job) error {
 // checkHasBlobs refuses a file that was copied without its blobs.
 func checkHasBlobs(l location.Location, hint string) error {
 	marker := filepath.Join(l.BlobDir, noBlobsMarker)
-	if l.Kind != location.File || l.BlobDir == "" || !exists(marker) {
+	if l.Kind != location.File || l.BlobDir == "" || !osfile.Exists(marker) {
 		return nil
 	}
 	return location.Refuse(hint+"; if the blobs have been added since, remove "+marker, "%v was copied with -no-blobs", l)
@@ -52,7 +52,7 @@ func (c *copier) checkSameOmission(last storage.TID) error {
 	f := c.unfinished
 	marker := filepath.Join(f.blobDir, noBlobsMarker)
 	switch {
-	case f.blobDir == "" || exists(marker) == c.NoBlobs:
+	case f.blobDir == "" || osfile.Exists(marker) == c.NoBlobs:
 		return nil
 	case last != 0 && c.NoBlobs:
 		return refuseResume("omit the flag to resume; "+restartHint, "%s was started without -no-blobs", f.partial())

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -44,7 +45,8 @@ func newJob(source, dest location.Location) Job {
 
 func wantRefused(t *testing.T, job Job, text string) {
 	t.Helper()
-	if _, err := Run(t.Context(), job); !errtype.Is[*location.Refusal](err) || !strings.Contains(err.Error(), text) || exists(job.Dest.Target) {
+	_, err := Run(t.Context(), job)
+	if !errtype.Is[*location.Refusal](err) || !strings.Contains(err.Error(), text) || osfile.Exists(job.Dest.Target) {
 		t.Fatalf("error = %v, want a refusal with %q and no file", err, text)
 	}
 }

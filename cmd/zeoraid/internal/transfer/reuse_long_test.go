@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
@@ -38,7 +39,7 @@ func TestRefreshReusesOnlyTheBlobsThatAreRight(t *testing.T) {
 			t.Errorf("the refresh returned %+v", r)
 		}
 		s.wantSent(t, 6)
-		if exists(filepath.Join(s.dir, "new", stray)) || !maps.Equal(before, describeTree(t, old)) {
+		if osfile.Exists(filepath.Join(s.dir, "new", stray)) || !maps.Equal(before, describeTree(t, old)) {
 			t.Error("the new directory has a stray blob, or the old one has changed")
 		}
 		check(t, os.RemoveAll(old))
