@@ -31,13 +31,13 @@ func put(t *testing.T, m *raidstorage.Mirror, text string) (raidstorage.TID, err
 func mustPut(t *testing.T, m *raidstorage.Mirror, text string) raidstorage.TID {
 	t.Helper()
 	tid, err := put(t, m, text)
-	check(t, err)
+	testutil.Must(t, err)
 	return tid
 }
 
 func wantBlob(t *testing.T, s raidstorage.Storage, at raidstorage.TID, want string) {
 	t.Helper()
-	check(t, raidstorage.ViewAt(t.Context(), s, at, func(tx *raidstorage.Tx) error {
+	testutil.Must(t, raidstorage.ViewAt(t.Context(), s, at, func(tx *raidstorage.Tx) error {
 		blob, err := tx.OpenBlob(1)
 		if err != nil {
 			return err
@@ -81,9 +81,9 @@ func TestArchiveHasEveryCommitDespiteAPackAndAClose(t *testing.T) {
 			for _, text := range []string{"packed away", "current"} {
 				commits[text] = mustPut(t, m, text)
 			}
-			check(t, m.Pack(t.Context(), raidstorage.PackOptions{Through: commits["current"]}))
+			testutil.Must(t, m.Pack(t.Context(), raidstorage.PackOptions{Through: commits["current"]}))
 			commits["last"] = mustPut(t, m, "last")
-			check(t, m.Close())
+			testutil.Must(t, m.Close())
 
 			restored := memstorage.New("restored")
 			s.restore(restored)
@@ -112,7 +112,7 @@ func work(t *testing.T, s *site, cfg raidstorage.Config, text string) {
 	m := s.open(cfg)
 	mustPut(t, m, text)
 	time.Sleep(time.Minute) // for a base, or for the previous owner of the archive
-	check(t, m.Close())
+	testutil.Must(t, m.Close())
 }
 
 func TestVerificationRepairsFromTheBackup(t *testing.T) {
@@ -122,9 +122,9 @@ func TestVerificationRepairsFromTheBackup(t *testing.T) {
 		if err != nil || len(blobs) != 2 {
 			t.Fatalf("found the blobs %v: %v", blobs, err)
 		}
-		check(t, errors.Join(os.Remove(blobs[0]), os.Remove(blobs[1])))
+		testutil.Must(t, errors.Join(os.Remove(blobs[0]), os.Remove(blobs[1])))
 		_, err = m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true, Repair: true})
-		check(t, err)
+		testutil.Must(t, err)
 		for _, path := range blobs {
 			if data, err := os.ReadFile(path); string(data) != "first" {
 				t.Errorf("the repaired blob is %q: %v", data, err)
@@ -135,7 +135,7 @@ func TestVerificationRepairsFromTheBackup(t *testing.T) {
 
 func TestUnreachableArchiveWarnsHoldsBackPacksAndFailsTheClose(t *testing.T) {
 	simulate(t, memory, func(t *testing.T, s *site, cfg raidstorage.Config, _ string) {
-		check(t, os.Rename(s.dir, t.TempDir()+"/unmounted"))
+		testutil.Must(t, os.Rename(s.dir, t.TempDir()+"/unmounted"))
 		m := s.open(cfg)
 		old := mustPut(t, m, "not archived")
 		last := mustPut(t, m, "last")
@@ -147,7 +147,7 @@ func TestUnreachableArchiveWarnsHoldsBackPacksAndFailsTheClose(t *testing.T) {
 		if err := m.Close(); err == nil || m.Status().Condition != raidstorage.Failed {
 			t.Errorf("Close returned %v, and left the mirror %v", err, m.Status().Condition)
 		}
-		check(t, m.Close())
+		testutil.Must(t, m.Close())
 	})
 }
 
@@ -163,7 +163,7 @@ func TestPackDuringTheFinalUploadKeepsWhatIsNotArchived(t *testing.T) {
 	simulate(t, memory, func(t *testing.T, s *site, cfg raidstorage.Config, _ string) {
 		var err error
 		s.archiver, err = archive.NewArchiver(stuckStore{archive.Dir(s.dir)}, archive.Config{})
-		check(t, err)
+		testutil.Must(t, err)
 		m := s.open(cfg)
 		old := mustPut(t, m, "not archived")
 		last := mustPut(t, m, "last")
@@ -183,20 +183,20 @@ func TestPackDuringTheFinalUploadKeepsWhatIsNotArchived(t *testing.T) {
 func TestMirrorThatWentBackInTimeIsBlockedUntilAnAdoption(t *testing.T) {
 	simulate(t, file, func(t *testing.T, s *site, cfg raidstorage.Config, dir string) {
 		imageDir := t.TempDir()
-		check(t, os.CopyFS(imageDir, os.DirFS(dir)))
+		testutil.Must(t, os.CopyFS(imageDir, os.DirFS(dir)))
 		image := configOf(t, file, dir)
 		record, err := cfg.Membership.Load(t.Context())
-		check(t, err)
+		testutil.Must(t, err)
 		record.Epoch = 1
-		check(t, image.Membership.CompareAndSet(t.Context(), record))
+		testutil.Must(t, image.Membership.CompareAndSet(t.Context(), record))
 		work(t, s, cfg, "second")
-		check(t, errors.Join(os.RemoveAll(dir), os.Rename(imageDir, dir)))
+		testutil.Must(t, errors.Join(os.RemoveAll(dir), os.Rename(imageDir, dir)))
 
 		m := s.open(image)
 		wantBlocked(t, m, "gone back in time")
 		time.Sleep(5 * time.Second)
 		wantWarning(t, m, "backup-went-back")
-		check(t, s.archive.Adopt(t.Context(), ""))
+		testutil.Must(t, s.archive.Adopt(t.Context(), ""))
 		time.Sleep(time.Minute)
 		mustPut(t, m, "accepted")
 	})
@@ -207,7 +207,7 @@ func TestReplacedMirrorIsBlockedAtEveryOpen(t *testing.T) {
 		successor := mirrorfixture.NewWorld(t, 2)
 		successor.Config.Restored = true
 		s.restore(successor.Disks[0])
-		check(t, s.archive.Adopt(t.Context(), ""))
+		testutil.Must(t, s.archive.Adopt(t.Context(), ""))
 		work(t, &site{t: t, archiver: s.newArchiver(time.Second)}, successor.Config, "second")
 
 		for range 2 { // with the same archiver, as in a nested mirror
@@ -234,7 +234,7 @@ func TestEmptyMirrorIsRefusedUntilItsDatabaseIsBack(t *testing.T) {
 		}
 		m := s.open(cfg)
 		mustPut(t, m, "second")
-		check(t, m.Close())
+		testutil.Must(t, m.Close())
 	})
 }
 
@@ -242,7 +242,7 @@ func TestEmptyMirrorStartsBesideAnArchiveThatHangs(t *testing.T) {
 	simulate(t, memory, func(t *testing.T, s *site, _ raidstorage.Config, _ string) {
 		var err error
 		s.archiver, err = archive.NewArchiver(stuckStore{archive.Dir(s.dir)}, archive.Config{})
-		check(t, err)
+		testutil.Must(t, err)
 		began := time.Now()
 		m := s.open(configOf(t, memory, ""))
 		if took := time.Since(began); took > 5*time.Second {
@@ -257,14 +257,14 @@ func TestAnotherDatabaseWarnsAndLeavesTheArchiveAlone(t *testing.T) {
 		cfg := configOf(t, memory, "")
 		other := mirrorfixture.Open(t, cfg)
 		storagetest.Commit(t, other, map[raidstorage.OID]string{2: "another database"})
-		check(t, other.Close())
+		testutil.Must(t, other.Close())
 		m := s.open(cfg)
 		time.Sleep(5 * time.Second)
 		wantWarning(t, m, "backup-refused")
 		restored := memstorage.New("restored")
 		s.restore(restored)
 		last, err := restored.LastTID(t.Context())
-		check(t, err)
+		testutil.Must(t, err)
 		wantBlob(t, restored, last, "first")
 	})
 }

@@ -9,26 +9,18 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/backup"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }
 
 // A kind returns an empty backend that keeps its files, if it has any, in dir.
 type kind func(t testing.TB, name, dir string) raidstorage.Backend
@@ -46,13 +38,13 @@ func memory(_ testing.TB, name, _ string) raidstorage.Backend { return memstorag
 
 func overZEO(t testing.TB, name, dir string) raidstorage.Backend {
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New(name)}, TempDir: dir, NoPackGC: true})
-	check(t, err)
+	testutil.Must(t, err)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
+	testutil.Must(t, err)
 	var serving sync.WaitGroup
 	serving.Go(func() { server.Serve(listener) })
 	t.Cleanup(func() {
-		check(t, server.Close())
+		testutil.Must(t, server.Close())
 		serving.Wait()
 	})
 	return zeoclient.Backend(name, zeoclient.Options{Addresses: []string{listener.Addr().String()}, NoPackGC: true})
@@ -104,7 +96,7 @@ func newSite(t testing.TB) *site {
 	s := &site{t: t, dir: t.TempDir()}
 	var err error
 	s.archive, err = archive.Init(t.Context(), archive.Dir(s.dir), archive.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	s.archiver = s.newArchiver(time.Hour)
 	return s
 }
@@ -113,14 +105,14 @@ func (s *site) newArchiver(interval time.Duration) *archive.Archiver {
 	archiver, err := archive.NewArchiver(archive.Dir(s.dir), archive.Config{
 		Options: archive.Options{TempDir: s.t.TempDir()}, Interval: interval, FlushTimeout: time.Minute,
 	})
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	return archiver
 }
 
 func (s *site) open(cfg raidstorage.Config) *raidstorage.Mirror {
 	s.t.Helper()
 	m, err := backup.Open(s.t.Context(), cfg, map[string]*archive.Archiver{"offsite": s.archiver})
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.t.Cleanup(func() { m.Close() })
 	return m
 }
@@ -128,5 +120,5 @@ func (s *site) open(cfg raidstorage.Config) *raidstorage.Mirror {
 func (s *site) restore(dst storage.Storage) {
 	s.t.Helper()
 	_, err := s.archive.Restore(s.t.Context(), dst, archive.Target{})
-	check(s.t, err)
+	testutil.Must(s.t, err)
 }

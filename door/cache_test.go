@@ -46,9 +46,7 @@ func newOrigin(t *testing.T, cfg zeoserver.Config) *origin {
 
 func (o *origin) check(err error) {
 	o.Helper()
-	if err != nil {
-		o.Fatal(err)
-	}
+	testutil.Must(o, err)
 }
 
 func (o *origin) path(name string) string { return filepath.Join(o.dir, name) }

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -24,28 +25,22 @@ func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "Data.fs")
 		s, err := Open(openargs.WithPeers(t.Context(), silentPeers{}), path, Options{BlobDir: path + ".blobs"})
-		must := func(err error) {
-			t.Helper()
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		must(err)
+		testutil.Must(t, err)
 		defer s.Close()
 		_, err = storage.Update(t.Context(), s, storage.Meta{}, func(txn storage.Txn) error {
 			return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
 		})
-		must(err)
+		testutil.Must(t, err)
 		k := native.Of(s).Sums.(*sumKeeper)
 		k.refreshCount()
 		synctest.Wait()
 		count := k.blobs.count.Load()
 		k.blobs.rested = time.Now().Add(time.Hour) // as after a slow count
-		must(os.Remove(path + blobdir.SumsSuffix))
+		testutil.Must(t, os.Remove(path+blobdir.SumsSuffix))
 		k.refreshCount()
 		synctest.Wait()
 		_, err = os.Stat(path + blobdir.SumsSuffix)
-		must(err)
+		testutil.Must(t, err)
 		if k.blobs.count.Load() != count || !k.blobs.outdated {
 			t.Error("the count has not waited for the end of its rest")
 		}
@@ -54,28 +49,22 @@ func TestTableOfBlobSumsIsMaintainedWhileTheCountRests(t *testing.T) {
 
 func TestDamagedBlobOutsideAMirrorIsRefusedUntilItsSumsAreDeleted(t *testing.T) {
 	t.Parallel()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s, err := Open(t.Context(), path, Options{BlobDir: path + ".blobs"})
-	must(err)
+	testutil.Must(t, err)
 	tid, err := storage.Update(t.Context(), s, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
 	})
-	must(err)
+	testutil.Must(t, err)
 	file, err := s.BlobPath(t.Context(), 1, tid)
-	must(err)
-	must(s.Close())
-	must(os.Remove(file))
-	must(os.WriteFile(file, []byte("CONTENTS"), 0o400))
+	testutil.Must(t, err)
+	testutil.Must(t, s.Close())
+	testutil.Must(t, os.Remove(file))
+	testutil.Must(t, os.WriteFile(file, []byte("CONTENTS"), 0o400))
 
 	open := func(readOnly bool) error {
 		s, err := Open(t.Context(), path, Options{BlobDir: path + ".blobs", ReadOnly: readOnly})
-		must(err)
+		testutil.Must(t, err)
 		defer s.Close()
 		blob, err := s.OpenBlob(t.Context(), 1, tid)
 		if err != nil {
@@ -90,34 +79,28 @@ func TestDamagedBlobOutsideAMirrorIsRefusedUntilItsSumsAreDeleted(t *testing.T) 
 			t.Errorf("read-only %t: got %v", readOnly, err)
 		}
 	}
-	must(os.Remove(path + blobdir.SumsSuffix))
-	must(open(true))
-	must(open(false))
+	testutil.Must(t, os.Remove(path+blobdir.SumsSuffix))
+	testutil.Must(t, open(true))
+	testutil.Must(t, open(false))
 }
 
 func TestCrashOfANewStorageExcusesNoDamagedBlob(t *testing.T) {
 	t.Parallel()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	open := func(dir string) *Storage {
 		s, err := Open(t.Context(), filepath.Join(dir, "Data.fs"), Options{BlobDir: filepath.Join(dir, "blobs")})
-		must(err)
-		t.Cleanup(func() { must(s.Close()) })
+		testutil.Must(t, err)
+		t.Cleanup(func() { testutil.Must(t, s.Close()) })
 		return s
 	}
 	live, crashed := t.TempDir(), t.TempDir()
 	tid, err := storage.Update(t.Context(), open(live), storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("contents"))
 	})
-	must(err)
-	must(os.CopyFS(crashed, os.DirFS(live)))
+	testutil.Must(t, err)
+	testutil.Must(t, os.CopyFS(crashed, os.DirFS(live)))
 
 	s := open(crashed)
-	must(os.WriteFile(s.blobs.Path(1, tid), []byte("CONTENTS"), 0o600))
+	testutil.Must(t, os.WriteFile(s.blobs.Path(1, tid), []byte("CONTENTS"), 0o600))
 	if _, err := s.BlobPath(t.Context(), 1, tid); !heal.IsUnreadable(err) {
 		t.Errorf("got %v, want a refusal", err)
 	}

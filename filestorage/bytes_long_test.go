@@ -49,9 +49,8 @@ func (b *byteSource) dropSums(contents []byte) {
 }
 
 func (b *byteSource) must(err error) {
-	if b.Helper(); err != nil {
-		b.Fatal(err)
-	}
+	b.Helper()
+	testutil.Must(b, err)
 }
 
 func (b *byteSource) contents(s *filestorage.Storage) []byte {

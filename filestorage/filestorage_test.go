@@ -5,9 +5,8 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -16,7 +15,7 @@ func TestMain(m *testing.M) {
 	// The tests open thousands of storages on a small heap, which the default setting would
 	// collect after every few of them.
 	debug.SetGCPercent(800)
-	goleak.VerifyTestMain(m)
+	testutil.RunWithLeakCheck(m)
 }
 
 func fixture(durability filestorage.Durability) storagetest.Fixture {

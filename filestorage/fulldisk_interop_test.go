@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -45,23 +46,16 @@ func mirrorIn(t *testing.T, dir string) (*raidstorage.Mirror, error) {
 func mustMirrorIn(t *testing.T, dir string) *raidstorage.Mirror {
 	t.Helper()
 	m, err := mirrorIn(t, dir)
-	must(t, err)
+	testutil.Must(t, err)
 	return m
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // stageLarge begins a transaction that stores a new object of several blocks.
 func stageLarge(t *testing.T, s storage.Storage, oid storage.OID) storage.Txn {
 	t.Helper()
 	txn, err := s.Begin(t.Context(), storage.Meta{})
-	must(t, err)
-	must(t, txn.Store(t.Context(), oid, 0, make([]byte, 300_000)))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(t.Context(), oid, 0, make([]byte, 300_000)))
 	return txn
 }
 
@@ -102,7 +96,7 @@ func TestFinishOnADiskThatFillsAfterTheVote(t *testing.T) {
 			}
 			vote := func() {
 				_, err := txn.Vote(t.Context())
-				must(t, err)
+				testutil.Must(t, err)
 			}
 			if !c.prepared {
 				vote()
@@ -112,7 +106,7 @@ func TestFinishOnADiskThatFillsAfterTheVote(t *testing.T) {
 				vote()
 			}
 			_, err := txn.Finish(t.Context())
-			must(t, err)
+			testutil.Must(t, err)
 			if got := m.Status(); got.Condition != raidstorage.Optimal {
 				t.Errorf("the mirror is not optimal: %+v", got)
 			}
@@ -128,7 +122,7 @@ func TestReservationCoversASharedLastBlock(t *testing.T) {
 	put(t, s, 1, "old")
 	d.Clone(dir)
 	r, err := s.Reserve(t.Context(), s, nil, 400_000)
-	must(t, err)
+	testutil.Must(t, err)
 	defer r.Release()
 	filestorage.LoseSpare(s)
 	d.Fill()
@@ -146,8 +140,8 @@ func TestRestartOnAFullDisk(t *testing.T) {
 			})
 			last := storagetest.Commit(t, m, map[storage.OID]string{1: "old"})
 			given, err := m.NewOIDs(t.Context(), 1)
-			must(t, err)
-			must(t, m.Close())
+			testutil.Must(t, err)
+			testutil.Must(t, m.Close())
 			remove(t, filepath.Join(dir, "a.fs.index"))
 			remove(t, filepath.Join(dir, "a.fs.blobs", "tmp"))
 			freeInodes := func() {}
@@ -158,7 +152,7 @@ func TestRestartOnAFullDisk(t *testing.T) {
 				d.Clone(dir)
 			}
 			d.Fill()
-			must(t, mustMirrorIn(t, dir).Close())
+			testutil.Must(t, mustMirrorIn(t, dir).Close())
 			d.Fill()
 			m = mustMirrorIn(t, dir)
 			d.Fill() // the start may have freed a block
@@ -181,7 +175,7 @@ func TestRestartOnAFullDisk(t *testing.T) {
 			if got := m.Status(); got.Condition != raidstorage.Optimal {
 				t.Errorf("the mirror is not optimal: %+v", got)
 			}
-			must(t, m.Close())
+			testutil.Must(t, m.Close())
 			wantLoad(t, mustMirrorIn(t, dir), 1, "new")
 		})
 	}
@@ -194,9 +188,9 @@ func TestOpenAfterAKillOnAFullDisk(t *testing.T) {
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	put(t, s, 1, "old")
 	_, err := stageLarge(t, s, 2).Vote(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	killed, err := os.ReadFile(s.Name())
-	must(t, err)
+	testutil.Must(t, err)
 	path := filepath.Join(dir, "Data.fs")
 	write(t, path, killed)
 	write(t, path+".lock", nil)
@@ -206,7 +200,7 @@ func TestOpenAfterAKillOnAFullDisk(t *testing.T) {
 	wantLoad(t, s, 1, "old")
 	d.Free()
 	put(t, s, 1, "new")
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	if s = openFor(t, path, filestorage.Options{}); s.Repaired() != nil {
 		t.Errorf("the unfinished transaction was left behind: %+v", s.Repaired())
 	}
@@ -220,17 +214,17 @@ func TestRestartWithAFullStateDirectoryAndAMissingBackend(t *testing.T) {
 	a, b := filepath.Join(dir, "a.fs"), filepath.Join(dir, "b.fs")
 	m := mustMirrorIn(t, dir)
 	storagetest.Commit(t, m, map[storage.OID]string{1: "old"})
-	must(t, m.Close())
+	testutil.Must(t, m.Close())
 	rename(t, b, b+".away")
 	d.Fill()
 	m = mustMirrorIn(t, dir)
 	wantLoad(t, m, 1, "old")
-	must(t, m.Close())
+	testutil.Must(t, m.Close())
 
 	d.Free()
 	s := openBlobs(t, a, filestorage.Options{})
 	put(t, s, 1, "only on a")
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	d.Fill()
 	if _, err := mirrorIn(t, dir); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("start with a transaction that backend b lacks: %v", err)
@@ -245,7 +239,7 @@ func TestRecordOfAFullStartIsStoredLater(t *testing.T) {
 	d, dir := smallDisk(t, "tmpfs")
 	m := mustMirrorIn(t, dir)
 	storagetest.Commit(t, m, map[storage.OID]string{1: "old"})
-	must(t, m.Close())
+	testutil.Must(t, m.Close())
 	remove(t, filepath.Join(dir, "b.fs"))
 	d.Fill()
 	m = mustMirrorIn(t, dir)
@@ -253,7 +247,7 @@ func TestRecordOfAFullStartIsStoredLater(t *testing.T) {
 	storagetest.Commit(t, m, map[storage.OID]string{1: "new"})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	must(t, m.Recover(ctx, "b"))
-	must(t, m.Close())
+	testutil.Must(t, m.Recover(ctx, "b"))
+	testutil.Must(t, m.Close())
 	wantLoad(t, openBlobs(t, filepath.Join(dir, "b.fs"), filestorage.Options{}), 1, "new")
 }

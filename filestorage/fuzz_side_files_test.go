@@ -41,39 +41,34 @@ func (d lastingJournal) Remove(path string) error {
 
 // withSideFiles returns the directory of an intact backend, and a side file of each kind for it, by suffix.
 func withSideFiles(t testing.TB) (dir string, sides map[string][]byte) {
-	must := func(errs ...error) {
-		if t.Helper(); errors.Join(errs...) != nil {
-			t.Fatal(errors.Join(errs...))
-		}
-	}
 	ctx, dir, copyDir := t.Context(), t.TempDir(), t.TempDir()
 	s, err := openInMirror(t, dir)
-	must(err)
+	testutil.Must(t, err)
 	for i, data := range []string{"the root", region[:9000], "the wrong data", "the root again"} {
 		tid := sideTID + storage.TID(i)
 		storagetest.Transact(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
 			if i == 0 {
-				must(storage.StoreBlob(ctx, txn, 9, 0, []byte(blobPickle), strings.NewReader(sideBlob)))
+				testutil.Must(t, storage.StoreBlob(ctx, txn, 9, 0, []byte(blobPickle), strings.NewReader(sideBlob)))
 			}
 			return txn.Restore(ctx, storage.Record{OID: storage.OID(i % 3), TID: tid, Data: []byte(data)})
 		})
 	}
 	_, err = s.MendRecord(ctx, 2, sideTID+2, []byte("the wrong data"), []byte("the right data"))
-	must(err)
+	testutil.Must(t, err)
 
 	target, err := openInMirror(t, copyDir)
-	must(err)
+	testutil.Must(t, err)
 	target.SetDir(lastingJournal{filestorage.OSDir()})
 	prefix, err := native.Of(target).Bytes.Prefix(ctx)
-	must(err)
+	testutil.Must(t, err)
 	_, err = native.Of(target).Bytes.AppendBytes(ctx, func(yield func(native.Piece) bool) {
 		for p, err := range native.Of(s).Bytes.ReadBytes(ctx, prefix, storage.MaxTID) {
-			if must(err); !yield(p) {
+			if testutil.Must(t, err); !yield(p) {
 				return
 			}
 		}
 	})
-	must(err, target.Close(), s.Close())
+	testutil.Must(t, err, target.Close(), s.Close())
 
 	sides = map[string][]byte{".mending": read(t, s.Name()+".damaged0"), ".filling": read(t, target.Name()+".filling")}
 	for _, suffix := range []string{".index", ".sums", ".blobsums"} {

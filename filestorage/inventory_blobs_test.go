@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -20,38 +21,32 @@ type digestedObject struct {
 
 // digestOf returns the digest of a transaction with the given records, in a new storage.
 func digestOf(t *testing.T, req inventory.DigestRequest, objects ...digestedObject) inventory.Digest {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	ctx, dir := t.Context(), t.TempDir()
 	s, err := filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
-	must(err)
+	testutil.Must(t, err)
 	defer s.Close()
 	tid, err := storage.Update(ctx, s, storage.Meta{TID: 100}, func(txn storage.Txn) error {
 		for _, o := range objects {
 			if data := []byte("cZODB.blob\nBlob\n." + o.data); o.blob != "" {
-				must(storage.StoreBlob(ctx, txn, o.oid, 0, data, strings.NewReader(o.blob)))
+				testutil.Must(t, storage.StoreBlob(ctx, txn, o.oid, 0, data, strings.NewReader(o.blob)))
 			} else {
-				must(txn.Store(ctx, o.oid, 0, []byte(o.data)))
+				testutil.Must(t, txn.Store(ctx, o.oid, 0, []byte(o.data)))
 			}
 		}
 		return nil
 	})
-	must(err)
+	testutil.Must(t, err)
 	for _, o := range objects {
 		if path, _ := s.BlobPath(ctx, o.oid, tid); o.blob == "lost" {
-			must(os.Remove(path))
+			testutil.Must(t, os.Remove(path))
 		}
 	}
 	taken, err := s.TakeInventory(ctx, 0)
-	must(err)
+	testutil.Must(t, err)
 	defer taken.Close()
 	req.Through, req.Limit = tid, inventory.Limit{Bytes: 1 << 30, Time: time.Hour}
 	digests, err := taken.(inventory.Digester).Digest(ctx, req)
-	must(err)
+	testutil.Must(t, err)
 	return digests[0]
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/kv"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -23,7 +24,7 @@ func TestHandlesShareTheirChanges(t *testing.T) {
 		var handles []*kv.Bucket
 		for _, name := range []string{bucketName, "other", bucketName} {
 			b, err := kv.Open(tx, name)
-			check(t, err)
+			testutil.Must(t, err)
 			handles = append(handles, b)
 		}
 		for i, b := range handles {
@@ -31,7 +32,7 @@ func TestHandlesShareTheirChanges(t *testing.T) {
 		}
 		return err
 	})
-	check(t, err)
+	testutil.Must(t, err)
 	if diff := cmp.Diff(map[string]entry{numbered(0): {}, numbered(2): {}}, contents(t, s)); diff != "" {
 		t.Error(diff)
 	}
@@ -64,7 +65,7 @@ func TestIgnoredErrorOfPutFailsTheTransaction(t *testing.T) {
 		"blob's key":  func(b *kv.Bucket) error { return putBlob(b, "\xff", "", "blob") },
 	} {
 		_, err := tryUpdate(t, s, func(b *kv.Bucket) error {
-			check(t, b.Put("valid", nil))
+			testutil.Must(t, b.Put("valid", nil))
 			_ = write(b)
 			return nil
 		})
@@ -74,7 +75,7 @@ func TestIgnoredErrorOfPutFailsTheTransaction(t *testing.T) {
 	}
 	_, err := storage.Transact(t.Context(), s, storage.Meta{}, func(tx *storage.Tx) error {
 		b, err := kv.Open(tx, "\xff")
-		check(t, err)
+		testutil.Must(t, err)
 		return b.Put("k", nil)
 	})
 	if !errtype.Is[*storage.InvalidError](err) {
@@ -113,7 +114,7 @@ func TestValuesBelongToTheCaller(t *testing.T) {
 	s := newStorage(t)
 	update(t, s, func(b *kv.Bucket) error {
 		value := []byte("kept")
-		check(t, b.Put("a", value))
+		testutil.Must(t, b.Put("a", value))
 		clear(value)
 		value, err := b.Get("a")
 		clear(value)
@@ -133,12 +134,12 @@ func TestLoopMayWriteOtherKeys(t *testing.T) {
 	fill(t, s, 100)
 	update(t, s, func(b *kv.Bucket) error {
 		want, err := keysOf(b, "", "")
-		check(t, err)
+		testutil.Must(t, err)
 		var got []string
 		for key, err := range b.Keys("", "") {
-			check(t, errors.Join(err, b.Put(numbered(50), []byte(key))))
+			testutil.Must(t, errors.Join(err, b.Put(numbered(50), []byte(key))))
 			if got = append(got, key); key == numbered(20) {
-				check(t, errors.Join(b.Put(key+"+", nil), b.Put("0", nil)))
+				testutil.Must(t, errors.Join(b.Put(key+"+", nil), b.Put("0", nil)))
 			}
 		}
 		if diff := cmp.Diff(slices.Insert(want, 21, numbered(20)+"+"), got); diff != "" {
@@ -166,7 +167,7 @@ func TestNewValueWritesOneRecordAndNoBlob(t *testing.T) {
 	tid := put(t, s, "a", "new")
 	records := 0
 	for transaction, err := range s.Iterate(t.Context(), tid, tid) {
-		check(t, err)
+		testutil.Must(t, err)
 		for r, err := range transaction.Records {
 			if records++; err != nil || r.OpenBlob != nil {
 				t.Errorf("object %v has a blob, or %v", r.OID, err)
@@ -185,7 +186,7 @@ func TestStatAndHistoryDescribeOneKey(t *testing.T) {
 		t.Helper()
 		var history []storage.TID
 		for info, err := range b.History(key) {
-			check(t, err)
+			testutil.Must(t, err)
 			history = append(history, info.TID)
 		}
 		got, err := b.Stat(key)
@@ -196,7 +197,7 @@ func TestStatAndHistoryDescribeOneKey(t *testing.T) {
 	}
 	revert := func(tid storage.TID) storage.TID {
 		tid, err := storage.Revert(t.Context(), s, storage.Meta{}, tid)
-		check(t, err)
+		testutil.Must(t, err)
 		return tid
 	}
 	other := put(t, s, "other", "")
@@ -204,12 +205,12 @@ func TestStatAndHistoryDescribeOneKey(t *testing.T) {
 	again := revert(revert(first))
 	second := update(t, s, func(b *kv.Bucket) error { return putBlob(b, "a", "22", "333") })
 	update(t, s, func(b *kv.Bucket) error {
-		check(t, expect(b, "a", storage.ObjectInfo{TID: second, Size: 2, BlobSize: 3}, second, again, first))
-		check(t, expect(b, "other", storage.ObjectInfo{TID: other, BlobSize: -1}, other))
-		check(t, errors.Join(b.Put("a", nil), b.Put("new", nil)))
-		check(t, expect(b, "a", storage.ObjectInfo{BlobSize: 3}, second, again, first))
-		check(t, expect(b, "new", storage.ObjectInfo{BlobSize: -1}))
-		check(t, b.Delete("a"))
+		testutil.Must(t, expect(b, "a", storage.ObjectInfo{TID: second, Size: 2, BlobSize: 3}, second, again, first))
+		testutil.Must(t, expect(b, "other", storage.ObjectInfo{TID: other, BlobSize: -1}, other))
+		testutil.Must(t, errors.Join(b.Put("a", nil), b.Put("new", nil)))
+		testutil.Must(t, expect(b, "a", storage.ObjectInfo{BlobSize: 3}, second, again, first))
+		testutil.Must(t, expect(b, "new", storage.ObjectInfo{BlobSize: -1}))
+		testutil.Must(t, b.Delete("a"))
 		_, missing := b.Stat("a")
 		for _, err := range b.History("a") {
 			if errors.Is(err, storage.ErrNotFound) && errors.Is(missing, storage.ErrNotFound) {
@@ -226,9 +227,9 @@ func TestPackWithGCFreesDeletedKeysAndKeepsOtherData(t *testing.T) {
 	storagetest.Commit(t, m, map[storage.OID]string{1 << 20: "not a pickle"})
 	update(t, m, func(b *kv.Bucket) error { return errors.Join(putBlob(b, "a", "secret", "blob"), b.Put("b", nil)) })
 	tid := update(t, m, func(b *kv.Bucket) error { return b.Delete("a") })
-	check(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}))
+	testutil.Must(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}))
 	log, err := storagetest.Log(t.Context(), m)
-	check(t, err)
+	testutil.Must(t, err)
 	text := fmt.Sprint(log)
 	if strings.Contains(text, "secret") || strings.Contains(text, "Blob") || !strings.Contains(text, "not a pickle") {
 		t.Errorf("the log is %q", text)
@@ -287,10 +288,10 @@ func TestChangesOmitOtherBuckets(t *testing.T) {
 	for range 2 { // adds the key, and replaces it
 		tid, err := storage.Transact(t.Context(), s, storage.Meta{}, func(tx *storage.Tx) error {
 			b, err := kv.Open(tx, "other")
-			check(t, err)
+			testutil.Must(t, err)
 			return b.Put("a", nil)
 		})
-		check(t, err)
+		testutil.Must(t, err)
 		if got := changesOf(t, s, tid); got != nil {
 			t.Errorf("the changes are %q", got)
 		}

@@ -7,8 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"go.uber.org/goleak"
-
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/kv"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -16,20 +15,13 @@ import (
 )
 
 // TestMain fails if a test leaves a goroutine behind.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }
 
 const bucketName = "photos"
 
-func check(t testing.TB, err error) {
-	if err != nil {
-		t.Helper()
-		t.Fatal(err)
-	}
-}
-
 func newStorage(t testing.TB) storage.Storage {
 	s := memstorage.New("kv")
-	t.Cleanup(func() { check(t, s.Close()) })
+	t.Cleanup(func() { testutil.Must(t, s.Close()) })
 	return s
 }
 
@@ -50,13 +42,13 @@ func tryUpdate(t testing.TB, s storage.Storage, fn func(*kv.Bucket) error) (stor
 func update(t testing.TB, s storage.Storage, fn func(*kv.Bucket) error) storage.TID {
 	t.Helper()
 	tid, err := tryUpdate(t, s, fn)
-	check(t, err)
+	testutil.Must(t, err)
 	return tid
 }
 
 func view(t testing.TB, s storage.Storage, fn func(*kv.Bucket) error) {
 	t.Helper()
-	check(t, storage.View(t.Context(), s, inBucket(fn)))
+	testutil.Must(t, storage.View(t.Context(), s, inBucket(fn)))
 }
 
 func put(t testing.TB, s storage.Storage, key, value string) storage.TID {
@@ -132,9 +124,9 @@ func keysOf(b *kv.Bucket, from, to string) (keys []string, _ error) {
 func changesOf(t testing.TB, s storage.Storage, tid storage.TID) []string {
 	t.Helper()
 	for transaction, err := range s.Iterate(t.Context(), tid, tid) {
-		check(t, err)
+		testutil.Must(t, err)
 		keys, err := kv.Changes(t.Context(), s, bucketName, transaction)
-		check(t, err)
+		testutil.Must(t, err)
 		return keys
 	}
 	t.Fatalf("there is no transaction %v", tid)
@@ -150,9 +142,9 @@ type shape struct {
 // shapeOf also checks the links that only Python follows.
 func shapeOf(t testing.TB, s storage.Storage) (sh shape) {
 	t.Helper()
-	check(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+	testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 		root, err := zodb.Get(tx, 0)
-		check(t, err)
+		testutil.Must(t, err)
 		tree, _ := root.Attr("data").(*zodb.Dict).Get(bucketName)
 		sh.visit(t, tx, tree.(zodb.Ref), 1)
 		return nil
@@ -165,7 +157,7 @@ func shapeOf(t testing.TB, s storage.Storage) (sh shape) {
 
 func (sh *shape) visit(t testing.TB, tx *storage.Tx, ref zodb.Ref, level int) {
 	o, err := zodb.Load(tx, ref)
-	check(t, err)
+	testutil.Must(t, err)
 	if o.Class != ref.Class {
 		t.Fatalf("the reference %v leads to a %v", ref, o.Class)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/kv"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -109,7 +110,7 @@ func (h *history) transact() {
 	if abort && err == errAbort {
 		return
 	}
-	check(h.t, err)
+	testutil.Must(h.t, err)
 	if tid == h.tids[len(h.tids)-1] {
 		return
 	}
@@ -123,7 +124,7 @@ func (h *history) transact() {
 	h.committed(tid, next, want)
 	if h.r.IntN(8) == 0 {
 		tid, err = storage.Revert(h.t.Context(), h.mirror, storage.Meta{}, tid)
-		check(h.t, err)
+		testutil.Must(h.t, err)
 		h.committed(tid, h.models[len(h.models)-2], want)
 	}
 }
@@ -136,7 +137,7 @@ func (h *history) committed(tid storage.TID, m model, changes []string) {
 }
 
 func (h *history) compareAt(i int) {
-	check(h.t, storage.ViewAt(h.t.Context(), h.mirror, h.tids[i], inBucket(func(b *kv.Bucket) error {
+	testutil.Must(h.t, storage.ViewAt(h.t.Context(), h.mirror, h.tids[i], inBucket(func(b *kv.Bucket) error {
 		got, err := readAll(b)
 		if diff := cmp.Diff(h.models[i], model(got)); err == nil && diff != "" {
 			err = fmt.Errorf("at %v (-want +got):\n%s", h.tids[i], diff)
@@ -148,7 +149,7 @@ func (h *history) compareAt(i int) {
 func (h *history) heal() {
 	h.mirror.Heal("a")
 	h.mirror.Heal("b")
-	check(h.t, h.mirror.WaitFor(h.t.Context(), raidstorage.Optimal))
+	testutil.Must(h.t, h.mirror.WaitFor(h.t.Context(), raidstorage.Optimal))
 }
 
 func TestBucketEqualsSortedMapThroughFaultsPacksAndUndo(t *testing.T) {
@@ -168,7 +169,7 @@ func TestBucketEqualsSortedMapThroughFaultsPacksAndUndo(t *testing.T) {
 			case 1:
 				h.heal()
 				i := r.IntN(len(h.tids))
-				check(t, h.mirror.Pack(t.Context(), storage.PackOptions{Through: h.tids[i], GC: true}))
+				testutil.Must(t, h.mirror.Pack(t.Context(), storage.PackOptions{Through: h.tids[i], GC: true}))
 				h.tids, h.models = h.tids[i:], h.models[i:]
 				h.compareAt(0)
 			case 2, 3:

@@ -41,28 +41,28 @@ func newSite(t *testing.T) *site {
 	cmd := exec.Command(testutil.Python(t), "testdata/peer.py", dir+"/Data.fs", dir+"/blobs")
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
-	check(t, err)
+	testutil.Must(t, err)
 	out, err := cmd.StdoutPipe()
-	check(t, err)
-	check(t, cmd.Start())
-	t.Cleanup(func() { check(t, errors.Join(in.Close(), cmd.Wait())) })
+	testutil.Must(t, err)
+	testutil.Must(t, cmd.Start())
+	t.Cleanup(func() { testutil.Must(t, errors.Join(in.Close(), cmd.Wait())) })
 	return &site{t, dir, json.NewEncoder(in), json.NewDecoder(out)}
 }
 
 // inPython commits the steps and the code, runs BTrees.check, and returns the contents of the bucket.
 func (s *site) inPython(code string, steps ...pythonStep) (all model) {
 	s.t.Helper()
-	check(s.t, s.requests.Encode(map[string]any{"Code": code, "Steps": steps}))
-	check(s.t, s.replies.Decode(&all))
+	testutil.Must(s.t, s.requests.Encode(map[string]any{"Code": code, "Steps": steps}))
+	testutil.Must(s.t, s.replies.Decode(&all))
 	return all
 }
 
 func (s *site) inGo(use func(db *filestorage.Storage, last storage.TID)) {
 	db, err := filestorage.Open(s.t.Context(), s.dir+"/Data.fs", filestorage.Options{BlobDir: s.dir + "/blobs"})
-	check(s.t, err)
-	defer func() { check(s.t, db.Close()) }()
+	testutil.Must(s.t, err)
+	defer func() { testutil.Must(s.t, db.Close()) }()
 	last, err := db.LastTID(s.t.Context())
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	use(db, last)
 }
 
@@ -105,7 +105,7 @@ func TestGoAndPythonAlternateOnOneTree(t *testing.T) {
 				return err
 			})
 			if round%4 == 1 {
-				check(t, db.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}))
+				testutil.Must(t, db.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}))
 			}
 		})
 		code := ""

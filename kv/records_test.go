@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/kv"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -119,7 +120,7 @@ func TestSitesRootKeepsItsBytes(t *testing.T) {
 		s := storageWith(t, records{0: parts[0] + parts[1]})
 		put(t, s, "a", "1")
 		root, err := s.LoadBefore(t.Context(), 0, storage.MaxTID)
-		check(t, err)
+		testutil.Must(t, err)
 		if got := string(root.Data); !strings.HasPrefix(got, parts[0]+text(bucketName)) || !strings.HasSuffix(got, "Qs"+parts[1]) {
 			t.Errorf("%q has become %q", parts, got)
 		}
@@ -149,7 +150,7 @@ func FuzzBucket(f *testing.F) {
 			return
 		}
 		for transaction, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
-			check(t, err)
+			testutil.Must(t, err)
 			_, _ = kv.Changes(t.Context(), s, bucketName, transaction)
 		}
 	})

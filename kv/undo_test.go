@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/kv"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -15,18 +16,18 @@ import (
 // newClient returns the client of a new ZEO server, which merges an undo with later changes.
 func newClient(t testing.TB) storage.Storage {
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"main": newStorage(t)}})
-	check(t, err)
+	testutil.Must(t, err)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
+	testutil.Must(t, err)
 	served := make(chan error)
 	go func() { served <- server.Serve(listener) }()
 	t.Cleanup(func() {
-		check(t, server.Close())
+		testutil.Must(t, server.Close())
 		<-served
 	})
 	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{listener.Addr().String()}, Storage: "main"})
-	check(t, err)
-	t.Cleanup(func() { check(t, s.Close()) })
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, s.Close()) })
 	return s
 }
 
@@ -45,7 +46,7 @@ func changeRange(t testing.TB, s storage.Storage, from, to int, op func(b *kv.Bu
 func tryRevert(t testing.TB, s storage.Storage, tid storage.TID) storage.TID {
 	undo, err := storage.Revert(t.Context(), s, storage.Meta{}, tid)
 	if !errtype.Is[*storage.UndoError](err) {
-		check(t, err)
+		testutil.Must(t, err)
 	}
 	return undo
 }

@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -29,7 +28,7 @@ import (
 // file.
 func TestMain(m *testing.M) {
 	if os.Getenv("ZEORAID_EVENT") == "" {
-		goleak.VerifyTestMain(m)
+		testutil.RunWithLeakCheck(m)
 		return
 	}
 	does, path, _ := strings.Cut(os.Getenv("ZEORAID_MIRROR"), " ")

@@ -14,31 +14,26 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestLicenceMetadataCoversTheModulesInTheBinary(t *testing.T) {
 	t.Parallel()
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	b := &build{ctx: t.Context(), root: "..", work: t.TempDir(), out: t.TempDir(), architectures: []string{"amd64"}}
 	zeoraid := hosttest.Program{Settings: append(b.goCommand("linux-amd64").Env, "GOFLAGS=-trimpath")}
 	defer zeoraid.Remove()
 	built, err := zeoraid.Build(t.Context())
-	check(err)
+	testutil.Must(t, err)
 	info, err := buildinfo.ReadFile(built)
-	check(err)
+	testutil.Must(t, err)
 	program := b.program("linux-amd64", "zeoraid")
-	check(os.MkdirAll(filepath.Dir(program), 0o700))
-	check(os.WriteFile(program, nil, 0o600)) // compressing the real one would take seconds
+	testutil.Must(t, os.MkdirAll(filepath.Dir(program), 0o700))
+	testutil.Must(t, os.WriteFile(program, nil, 0o600)) // compressing the real one would take seconds
 	b.libraries, err = b.linkedLibraries()
-	check(err)
+	testutil.Must(t, err)
 
 	files, err := b.debianFiles("amd64")
-	check(err)
+	testutil.Must(t, err)
 	copyright := string(files[slices.IndexFunc(files, func(f file) bool { return f.path == documentPath+"copyright" })].data)
 	declared := map[string]string{}
 	for _, m := range regexp.MustCompile(`\nFiles: vendor/(.*)/\*\nCopyright: .+\n(?: .+\n)*License: (.+)`).FindAllStringSubmatch(copyright, -1) {
@@ -71,17 +66,17 @@ func TestLicenceMetadataCoversTheModulesInTheBinary(t *testing.T) {
 	slices.Sort(ids)
 	expression := strings.Join(slices.Compact(ids), " AND ")
 	name, err := b.wheel("amd64")
-	check(err)
+	testutil.Must(t, err)
 	wheel, err := zip.OpenReader(filepath.Join(b.out, name))
-	check(err)
+	testutil.Must(t, err)
 	defer wheel.Close()
 	metadata, err := fs.ReadFile(wheel, "zeoraid-"+pythonVersion(b.version)+".dist-info/METADATA")
-	check(err)
+	testutil.Must(t, err)
 	if want := "\nLicense-Expression: " + expression + "\n"; !strings.Contains(string(metadata), want) {
 		t.Errorf("the wheel lacks %q", want)
 	}
 	image, err := b.source("container", "Containerfile")
-	check(err)
+	testutil.Must(t, err)
 	if want := `org.opencontainers.image.licenses="` + expression + `"`; !strings.Contains(string(image), want) {
 		t.Errorf("the Containerfile lacks the label %s", want)
 	}

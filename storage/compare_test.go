@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -56,7 +57,7 @@ func newMirrorSideWithCache(t *testing.T, cacheBytes int64) mirrorSide {
 		filestorage.Backend("a", dir+"/a.fs", filestorage.Options{}),
 		filestorage.Backend("b", dir+"/b.fs", filestorage.Options{}),
 	}})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { m.Close() })
 	return mirrorSide{t, m}
 }
@@ -115,9 +116,9 @@ const boltBucket = "objects"
 
 func newBoltSide(t *testing.T) boltSide {
 	db, err := bbolt.Open(t.TempDir()+"/bolt.db", 0o600, nil)
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { db.Close() })
-	must(t, db.Update(func(tx *bbolt.Tx) error { _, err := tx.CreateBucket([]byte(boltBucket)); return err }))
+	testutil.Must(t, db.Update(func(tx *bbolt.Tx) error { _, err := tx.CreateBucket([]byte(boltBucket)); return err }))
 	return boltSide{db}
 }
 
@@ -192,7 +193,7 @@ func timeEach(t *testing.T, total, size int, step func(first int) error) time.Du
 // fillForReads loads the objects into each side, and returns their keys in random order.
 func fillForReads(t *testing.T, sides ...database) []uint64 {
 	for _, db := range sides {
-		must(t, db.load(0, speedObjects, make([]byte, speedBytes)))
+		testutil.Must(t, db.load(0, speedObjects, make([]byte, speedBytes)))
 	}
 	keys := make([]uint64, speedObjects)
 	for i, key := range rand.New(rand.NewPCG(1, 2)).Perm(speedObjects) {
@@ -289,7 +290,7 @@ func newAppendingSide(t *testing.T, phases ...func(*os.File, int64) error) *appe
 	a, dir := &appendingSide{phases: phases, queue: make(chan struct{}, 1)}, t.TempDir()
 	for i := range a.files {
 		f, err := os.CreateTemp(dir, "")
-		must(t, err)
+		testutil.Must(t, err)
 		t.Cleanup(func() { f.Close() })
 		a.files[i] = f
 	}
@@ -334,13 +335,13 @@ func TestSpeedOfPlainVotes(t *testing.T) {
 
 func TestSpeedOfOneKey(t *testing.T) {
 	ours := newMirrorSide(t)
-	must(t, ours.load(1, 1, make([]byte, speedBytes)))
+	testutil.Must(t, ours.load(1, 1, make([]byte, speedBytes)))
 	compareCommits(t, ours)
 }
 
 func compareCommits(t *testing.T, ours database) {
 	theirs := newBoltSide(t)
-	must(t, theirs.load(1, 1, make([]byte, speedBytes)))
+	testutil.Must(t, theirs.load(1, 1, make([]byte, speedBytes)))
 	const writers, each = 16, 50
 	contend := func(t *testing.T, db database) (longest, perCommit time.Duration) {
 		var all sync.WaitGroup
@@ -386,9 +387,9 @@ func TestSpeedOfChangedObjects(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			const changed = 1000
 			db, value := mirrorSide{t, c.s}, make([]byte, speedBytes)
-			must(t, db.load(0, changed, value))
-			must(t, storage.View(t.Context(), c.s, func(tx *storage.Tx) error {
-				must(t, db.load(0, changed, value))
+			testutil.Must(t, db.load(0, changed, value))
+			testutil.Must(t, storage.View(t.Context(), c.s, func(tx *storage.Tx) error {
+				testutil.Must(t, db.load(0, changed, value))
 				compareTimes(t, func() time.Duration {
 					return timeEach(t, c.loads, 1, func(i int) error { _, err := tx.Get(storage.OID(i % changed)); return err })
 				}, func() time.Duration {
@@ -406,8 +407,8 @@ func TestSpeedOfChangedObjects(t *testing.T) {
 // The peer is a mirror without blob directories, in which Put need not look for a blob to keep.
 func TestSpeedOfReplacingBesideBlobs(t *testing.T) {
 	ours, theirs, value := mirrorSide{t, openFileMirror(t)}, newMirrorSide(t), make([]byte, speedBytes)
-	must(t, ours.load(0, 1000, value))
-	must(t, theirs.load(0, 1000, value))
+	testutil.Must(t, ours.load(0, 1000, value))
+	testutil.Must(t, theirs.load(0, 1000, value))
 	compareSides(t, "Put 1000", ours, theirs, func(t *testing.T, db database) time.Duration {
 		return timeEach(t, 5000, 1000, func(int) error { return db.load(0, 1000, value) })
 	})

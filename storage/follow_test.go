@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -35,7 +36,7 @@ func TestFollowYieldsEveryCommitOnceAndInOrder(t *testing.T) {
 			}
 			seen++
 			for rec, err := range txn.Records {
-				if must(t, err); string(rec.Data) != strconv.Itoa(seen) {
+				if testutil.Must(t, err); string(rec.Data) != strconv.Itoa(seen) {
 					t.Errorf("transaction %d of the feed stores %q", seen, rec.Data)
 				}
 			}

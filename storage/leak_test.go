@@ -3,8 +3,8 @@ package storage_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestMain fails if a test leaves a goroutine behind.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -25,7 +26,7 @@ func onEachBlobStorage(t *testing.T, test func(t *testing.T, s storage.Storage))
 func transact(t *testing.T, s storage.Storage, fn func(*storage.Tx) error) storage.TID {
 	t.Helper()
 	tid, err := storage.Transact(t.Context(), s, storage.Meta{}, fn)
-	must(t, err)
+	testutil.Must(t, err)
 	return tid
 }
 
@@ -40,9 +41,9 @@ func wantBlobsIn(t *testing.T, tx *storage.Tx, want objects) {
 	for oid, contents := range want {
 		got := []byte(noBlob)
 		if blob, err := tx.OpenBlob(oid); !is[*storage.NotFoundError](err) {
-			must(t, err)
+			testutil.Must(t, err)
 			got, err = io.ReadAll(blob)
-			must(t, errors.Join(err, blob.Close()))
+			testutil.Must(t, errors.Join(err, blob.Close()))
 		}
 		if string(got) != contents {
 			t.Errorf("the blob of object %v is %q, want %q", oid, got, contents)
@@ -52,7 +53,7 @@ func wantBlobsIn(t *testing.T, tx *storage.Tx, want objects) {
 
 func wantBlobs(t *testing.T, s storage.Storage, want objects) {
 	t.Helper()
-	must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error { wantBlobsIn(t, tx, want); return nil }))
+	testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error { wantBlobsIn(t, tx, want); return nil }))
 }
 
 func TestTransactSeesAndCommitsItsBlobs(t *testing.T) {
@@ -64,7 +65,7 @@ func TestTransactSeesAndCommitsItsBlobs(t *testing.T) {
 		})
 		want := objects{1: "old", 2: "new", 3: noBlob, 4: noBlob, 5: noBlob, 6: "", 7: noBlob, 8: "new", 9: noBlob}
 		transact(t, s, func(tx *storage.Tx) error {
-			must(t, errors.Join(
+			testutil.Must(t, errors.Join(
 				tx.Put(1, data),
 				putBlob(tx, 2, "new"),
 				tx.Delete(3),
@@ -197,7 +198,7 @@ func TestViewAtReadsAnEarlierState(t *testing.T) {
 			{second - 1, objects{2: "old", 3: ""}, objects{1: "old"}},
 			{second, objects{2: "", 3: "new"}, objects{1: "new"}},
 		} {
-			must(t, storage.ViewAt(t.Context(), s, c.tid, func(tx *storage.Tx) error {
+			testutil.Must(t, storage.ViewAt(t.Context(), s, c.tid, func(tx *storage.Tx) error {
 				wantIn(t, tx, c.data)
 				wantBlobsIn(t, tx, c.blobs)
 				return nil
@@ -220,6 +221,7 @@ func TestViewAtRefusesTheFutureAndThePackedPast(t *testing.T) {
 		if err := storage.ViewAt(t.Context(), c.s, first, ran); !is[*storage.ReadConflictError](err) {
 			t.Errorf("%s: a view of the packed past returned %v", c.s.Name(), err)
 		}
-		must(t, storage.ViewAt(t.Context(), c.s, second, func(tx *storage.Tx) error { wantIn(t, tx, objects{1: "second"}); return nil }))
+		testutil.Must(t,
+			storage.ViewAt(t.Context(), c.s, second, func(tx *storage.Tx) error { wantIn(t, tx, objects{1: "second"}); return nil }))
 	}
 }

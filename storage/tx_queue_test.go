@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -56,7 +57,7 @@ func atHead(t *testing.T, s storage.Storage, fn func()) error {
 	return addOne(t.Context(), s, func(run int) {
 		switch run {
 		case 1:
-			must(t, addOne(t.Context(), s, func(int) {}))
+			testutil.Must(t, addOne(t.Context(), s, func(int) {}))
 		case 2:
 			fn()
 		}
@@ -69,7 +70,7 @@ func TestTransactionAtTheHeadOfAQueueCanNestAnother(t *testing.T) {
 		s := memstorage.New("mem")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		must(t, atHead(t, s, func() { must(t, addOne(ctx, s, func(int) {})) }))
+		testutil.Must(t, atHead(t, s, func() { testutil.Must(t, addOne(ctx, s, func(int) {})) }))
 		wantCount(t, s, 3)
 	})
 }
@@ -78,7 +79,7 @@ func TestQueuedTransactionObeysItsContext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := memstorage.New("mem")
-		must(t, atHead(t, s, func() {
+		testutil.Must(t, atHead(t, s, func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 			defer cancel()
 			if err := addOne(ctx, s, func(int) {}); !errors.Is(err, context.DeadlineExceeded) {
@@ -86,7 +87,7 @@ func TestQueuedTransactionObeysItsContext(t *testing.T) {
 			}
 		}))
 		start := time.Now()
-		if must(t, addOne(t.Context(), s, func(int) {})); time.Since(start) != 0 {
+		if testutil.Must(t, addOne(t.Context(), s, func(int) {})); time.Since(start) != 0 {
 			t.Error("a later transaction has waited behind the canceled one")
 		}
 		wantCount(t, s, 3)

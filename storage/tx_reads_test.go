@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -78,7 +79,7 @@ func TestBulkLoadTreatsExistingObjectsLikeAnyPut(t *testing.T) {
 		runs := 0
 		transact(t, s, func(tx *storage.Tx) error {
 			runs++
-			must(t, errors.Join(putRange(tx, 0, 100), tx.Delete(92), tx.Delete(99)))
+			testutil.Must(t, errors.Join(putRange(tx, 0, 100), tx.Delete(92), tx.Delete(99)))
 			wantBlobsIn(t, tx, objects{91: "read"})
 			return nil
 		})
@@ -121,7 +122,7 @@ func TestViewOfAClientMakesTheServerReadOnlyHeaders(t *testing.T) {
 	t.Parallel()
 	s := openClientWithCache(t, headersOnly{storage.Forwarder{Inner: memstorage.New("mem")}}, 0)
 	write(t, s, objects{1: "old"})
-	must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+	testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 		write(t, s, objects{1: "new"})
 		wantIn(t, tx, objects{1: "old"})
 		return nil

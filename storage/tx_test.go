@@ -18,19 +18,13 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func openFileMirror(t *testing.T) storage.Storage {
 	t.Helper()
@@ -39,7 +33,7 @@ func openFileMirror(t *testing.T) storage.Storage {
 		filestorage.Backend("a", dir+"/a.fs", filestorage.Options{BlobDir: dir + "/a"}),
 		filestorage.Backend("b", dir+"/b.fs", filestorage.Options{BlobDir: dir + "/b"}),
 	}})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { m.Close() })
 	return m
 }
@@ -53,14 +47,14 @@ func openClient(t *testing.T, s storage.Storage) storage.Storage {
 func openClientWithCache(t *testing.T, s storage.Storage, cacheBytes int64) storage.Storage {
 	t.Helper()
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, TempDir: t.TempDir()})
-	must(t, err)
+	testutil.Must(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	var serving sync.WaitGroup
 	serving.Go(func() { server.Serve(l) })
 	t.Cleanup(func() { server.Close(); serving.Wait() })
 	client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{l.Addr().String()}, CacheBytes: cacheBytes, TempDir: t.TempDir()})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { client.Close() })
 	return client
 }
@@ -101,7 +95,7 @@ func (o objects) writeTo(tx *storage.Tx) (err error) {
 func write(t *testing.T, s storage.Storage, o objects) storage.TID {
 	t.Helper()
 	tid, err := storage.Transact(t.Context(), s, storage.Meta{}, o.writeTo)
-	must(t, err)
+	testutil.Must(t, err)
 	return tid
 }
 
@@ -125,19 +119,19 @@ func wantIn(t *testing.T, tx *storage.Tx, want objects) {
 
 func wantObjects(t *testing.T, s storage.Storage, want objects) {
 	t.Helper()
-	must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error { wantIn(t, tx, want); return nil }))
+	testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error { wantIn(t, tx, want); return nil }))
 }
 
 func pack(t *testing.T, s storage.Storage, through storage.TID) {
 	t.Helper()
-	must(t, s.(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: through}))
+	testutil.Must(t, s.(storage.Packer).Pack(t.Context(), storage.PackOptions{Through: through}))
 }
 
 func TestViewIgnoresLaterCommits(t *testing.T) {
 	t.Parallel()
 	onEachStorage(t, func(t *testing.T, s storage.Storage) {
 		tid := write(t, s, objects{1: "old", 2: "old"})
-		must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+		testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 			write(t, s, objects{1: "new", 2: "", 3: "new"})
 			if wantIn(t, tx, objects{1: "old", 2: "old", 3: ""}); tx.TID() != tid {
 				t.Errorf("the snapshot is at %v, want %v", tx.TID(), tid)
@@ -154,7 +148,7 @@ func TestTransactSeesItsOwnChangesAndSharesNoBuffers(t *testing.T) {
 	want := objects{1: "put", 2: "", 50: ""}
 	_, err := storage.Transact(t.Context(), s, storage.Meta{}, func(tx *storage.Tx) error {
 		buffer := []byte("put")
-		must(t, errors.Join(tx.Put(1, buffer), tx.Delete(2), tx.Put(50, buffer), tx.Delete(50), tx.Delete(51)))
+		testutil.Must(t, errors.Join(tx.Put(1, buffer), tx.Delete(2), tx.Put(50, buffer), tx.Delete(50), tx.Delete(51)))
 		copy(buffer, "new")
 		oid, err := tx.Create(buffer)
 		want[oid] = "new"
@@ -163,21 +157,21 @@ func TestTransactSeesItsOwnChangesAndSharesNoBuffers(t *testing.T) {
 		wantIn(t, tx, want)
 		return err
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	wantObjects(t, s, want)
 }
 
 func TestCreateSkipsTheOIDsThatTheTransactionHasChosen(t *testing.T) {
 	t.Parallel()
 	_, err := storage.Transact(t.Context(), memstorage.New("m"), storage.Meta{}, func(tx *storage.Tx) error {
-		must(t, errors.Join(tx.Put(1, []byte("one")), tx.Put(2, []byte("two"))))
+		testutil.Must(t, errors.Join(tx.Put(1, []byte("one")), tx.Put(2, []byte("two"))))
 		oid, err := tx.Create([]byte("new"))
 		if oid <= 2 {
 			t.Errorf("Create has overwritten object %v", oid)
 		}
 		return err
 	})
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 func TestTransactRunsAgainIfWhatItReadHasChanged(t *testing.T) {
@@ -194,7 +188,7 @@ func TestTransactRunsAgainIfWhatItReadHasChanged(t *testing.T) {
 				}
 				return tx.Put(written, []byte("saw "+seen))
 			})
-			must(t, err)
+			testutil.Must(t, err)
 			wantObjects(t, s, objects{written: "saw " + c.after})
 		}
 	})
@@ -233,7 +227,7 @@ func TestIgnoredErrorsFailTheTransaction(t *testing.T) {
 	var leaked *storage.Tx
 	_, err := storage.Transact(t.Context(), s, storage.Meta{}, func(tx *storage.Tx) error {
 		leaked = tx
-		must(t, tx.Put(2, []byte("two")))
+		testutil.Must(t, tx.Put(2, []byte("two")))
 		s.Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Fail, Times: 1})
 		tx.Get(1)
 		return nil
@@ -283,7 +277,7 @@ func TestTransactNoticesADeletionThatAPackHasRemoved(t *testing.T) {
 		}
 		return tx.Put(1, []byte("saw "+seen))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	wantObjects(t, s, objects{1: "saw "})
 }
 
@@ -320,7 +314,7 @@ func TestUpdateStoresADeletedBlobAsANewOne(t *testing.T) {
 	_, err := storage.Update(t.Context(), s, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("second"), strings.NewReader("blob"))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	wantObjects(t, s, objects{1: "second"})
 }
 
@@ -348,7 +342,7 @@ func TestObjectThatIsNotVisibleYetIsNotTakenForMissing(t *testing.T) {
 			}
 			return tx.Put(written, []byte("saw "+get(tx, 1)))
 		})
-		if must(t, err); runs != 4 {
+		if testutil.Must(t, err); runs != 4 {
 			t.Errorf("the function ran %d times, want 4", runs)
 		}
 		wantObjects(t, db, objects{written: "saw created"})

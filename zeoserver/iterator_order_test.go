@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -18,27 +19,22 @@ var fiveObjects = []storage.OID{1, 2, 3, 4, 5}
 // fileInOrder returns a backend whose transactions each write the given objects in that order.
 func fileInOrder(t *testing.T, name string, txns int, order []storage.OID) storage.Backend {
 	t.Helper()
-	check := func(err error) {
-		if t.Helper(); err != nil {
-			t.Fatal(err)
-		}
-	}
 	ctx, path := t.Context(), filepath.Join(t.TempDir(), "Data.fs")
 	file, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
-	check(err)
+	testutil.Must(t, err)
 	for n := range storage.TID(txns) {
 		tid := 0x03e0000000000000 + n
 		txn, err := file.Begin(ctx, storage.Meta{TID: tid})
-		check(err)
+		testutil.Must(t, err)
 		for _, oid := range order {
-			check(txn.Restore(ctx, storage.Record{OID: oid, TID: tid, Data: []byte("cm\nC\n.N.")}))
+			testutil.Must(t, txn.Restore(ctx, storage.Record{OID: oid, TID: tid, Data: []byte("cm\nC\n.N.")}))
 		}
 		_, err = txn.Vote(ctx)
-		check(err)
+		testutil.Must(t, err)
 		_, err = txn.Finish(ctx)
-		check(err)
+		testutil.Must(t, err)
 	}
-	check(file.Close())
+	testutil.Must(t, file.Close())
 	return filestorage.Backend(name, path, filestorage.Options{})
 }
 

@@ -41,7 +41,7 @@ func compareDecoding(t *testing.T, path string) {
 			start := processorSeconds(t)
 			for _, record := range records {
 				_, err := decode(record)
-				must(t, err)
+				testutil.Must(t, err)
 			}
 			return processorSeconds(t) - start
 		}
@@ -81,18 +81,18 @@ func compareDecoding(t *testing.T, path string) {
 
 func processorSeconds(t *testing.T) float64 {
 	var usage syscall.Rusage
-	must(t, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	testutil.Must(t, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
 	return float64(usage.Utime.Nano()+usage.Stime.Nano()) / 1e9
 }
 
 func readRecords(t *testing.T, path string) (records [][]byte) {
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: true})
-	must(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
-		must(t, err)
+		testutil.Must(t, err)
 		for r, err := range txn.Records {
-			must(t, err)
+			testutil.Must(t, err)
 			if r.Data != nil {
 				records = append(records, bytes.Clone(r.Data))
 			}
@@ -106,10 +106,10 @@ func startUnpickler(t *testing.T, path string, records int) func(kind string) fl
 	cmd := exec.CommandContext(t.Context(), testutil.Python(t), "testdata/speed.py", path)
 	cmd.Stderr = t.Output()
 	in, err := cmd.StdinPipe()
-	must(t, err)
+	testutil.Must(t, err)
 	out, err := cmd.StdoutPipe()
-	must(t, err)
-	must(t, cmd.Start())
+	testutil.Must(t, err)
+	testutil.Must(t, cmd.Start())
 	t.Cleanup(func() { cmd.Wait() })
 	return func(kind string) (seconds float64) {
 		fmt.Fprintln(in, kind)

@@ -8,6 +8,7 @@ import (
 	_ "time/tzdata"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zodb"
 )
@@ -15,7 +16,7 @@ import (
 func decoded(t *testing.T, state string) any {
 	t.Helper()
 	o, _, err := opening.Private[*zodb.Decoder]().Decode(new(zodb.Decoder), record(state), 1<<20)
-	must(t, err)
+	testutil.Must(t, err)
 	return o.State
 }
 
@@ -74,7 +75,7 @@ func TestLookupReachesEveryKindOfKey(t *testing.T) {
 		}
 		for oid, key := range map[storage.OID]string{1: "Page", 4: "Page", 5: "a"} {
 			tree, err := zodb.OpenTreeAs(tx, oid, zodb.Class{Module: "BTrees.OOBTree", Name: "OOBTree"})
-			must(t, err)
+			testutil.Must(t, err)
 			if value, _, err := tree.Get(key); value == nil {
 				t.Errorf("tree %v lacks %s: %v", oid, key, err)
 			}

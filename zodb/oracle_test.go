@@ -124,7 +124,7 @@ func (p python) describePart(value any, seen map[any]int) string {
 
 func decodeHex(t *testing.T, d *zodb.Decoder, digits string) *zodb.Object {
 	record, err := hex.DecodeString(digits)
-	must(t, err)
+	testutil.Must(t, err)
 	o, err := d.Decode(record)
 	if err != nil {
 		t.Fatalf("%.500q: %v", record, err)
@@ -145,7 +145,7 @@ func (p python) checkRecords(t *testing.T, args ...string) [][]string {
 			t.Fatalf("record %d of %v:\n got %.200s\nwant %.200s", i, args, got, want)
 		}
 		out, err := o.MarshalJSON()
-		must(t, err)
+		testutil.Must(t, err)
 		checkPrintable(t, out)
 	}
 	t.Logf("%s %s: %d records", args[0], args[1], len(rows))
@@ -157,7 +157,7 @@ func checkJSON(t *testing.T, rows [][]string) {
 	var d zodb.Decoder
 	for _, row := range rows {
 		out, err := decodeHex(t, &d, row[0]).MarshalJSON()
-		must(t, err)
+		testutil.Must(t, err)
 		input = fmt.Appendf(input, "%s\t%s\n", row[0], out)
 	}
 	if n := python3(t).run(t, input, "codec.py")[0][0]; n != strconv.Itoa(len(rows)) {
@@ -193,7 +193,7 @@ func TestPloneSiteReadsAsInPython(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", strings.Replace(step.Text, "var/Data.fs", `"$0"`, 1), path)
 		cmd.Dir, cmd.Stderr = "..", t.Output()
 		out, err := cmd.Output()
-		must(t, err)
+		testutil.Must(t, err)
 		step.Check(string(out))
 	})
 }
@@ -204,10 +204,10 @@ func TestTreesOfEveryFamilyAgreeWithPython(t *testing.T) {
 			path := filepath.Join(testutil.MemoryDir(t), "Data.fs")
 			queries := p.run(t, nil, "trees.py", path)
 			s, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: true})
-			must(t, err)
+			testutil.Must(t, err)
 			defer s.Close()
 			classes := make(map[string]bool)
-			must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+			testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 				for _, query := range queries {
 					classes[query[0]] = true
 					p.checkQuery(t, tx, query)
@@ -225,16 +225,16 @@ func TestTreesOfEveryFamilyAgreeWithPython(t *testing.T) {
 func (p python) checkQuery(t *testing.T, tx *storage.Tx, query []string) {
 	class, key, wantLookup, wantRange := query[0], decodeHex(t, new(zodb.Decoder), query[2]).State, query[3], query[4]
 	oid, err := strconv.ParseUint(query[1], 16, 64)
-	must(t, err)
+	testutil.Must(t, err)
 	tree, err := zodb.OpenTree(tx, storage.OID(oid))
-	must(t, err)
+	testutil.Must(t, err)
 	value, found, err := tree.Get(key)
 	if got := p.describe(zodb.Tuple{value, found}); err != nil || got != wantLookup {
 		t.Fatalf("%s.Get(%#v) = %s, %v; want %s", class, key, got, err, wantLookup)
 	}
 	var entries []zodb.Pair
 	for entry, err := range tree.From(key) {
-		must(t, err)
+		testutil.Must(t, err)
 		if entries = append(entries, entry); key != nil && len(entries) == 8 {
 			break
 		}

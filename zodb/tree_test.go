@@ -6,17 +6,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zodb"
 )
-
-func must(t *testing.T, err error) {
-	if err != nil {
-		t.Helper()
-		t.Fatal(err)
-	}
-}
 
 func ref(oid int) string { return fmt.Sprintf("C\x08%sQ", storage.OID(oid).Bytes()) }
 
@@ -28,7 +22,7 @@ func bucket(items string) string { return "cBTrees.OOBTree\nOOBucket\n.((" + ite
 func withTree(t *testing.T, records []string, use func(*zodb.Tree)) {
 	withRecords(t, records, func(tx *storage.Tx) {
 		tree, err := zodb.OpenTree(tx, 0)
-		must(t, err)
+		testutil.Must(t, err)
 		use(tree)
 	})
 }
@@ -43,8 +37,8 @@ func withRecords(t *testing.T, records []string, use func(*storage.Tx)) {
 		}
 		return err
 	})
-	must(t, err)
-	must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+	testutil.Must(t, err)
+	testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 		use(tx)
 		return nil
 	}))
@@ -125,7 +119,7 @@ func TestEntriesAreThoseOfOneRecord(t *testing.T) {
 		inner(ref(1)):                                 "[] false",
 	} {
 		o, err := zodb.Decode([]byte(record), zodb.Limits{})
-		must(t, err)
+		testutil.Must(t, err)
 		if got := fmt.Sprint(o.Entries()); got != want {
 			t.Errorf("%q: got %s, want %s", record, got, want)
 		}

@@ -19,13 +19,14 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 func newDatabase(t *testing.T) storage.Storage {
 	dir := t.TempDir()
 	db, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
-	check(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { db.Close() })
 	return db
 }
@@ -35,7 +36,7 @@ func commitBlob(t *testing.T, db storage.Storage, oid storage.OID, text string) 
 	tid, err := storage.Update(t.Context(), db, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, oid, 0, []byte(blobRecord), strings.NewReader(text))
 	})
-	check(t, err)
+	testutil.Must(t, err)
 	return tid
 }
 
@@ -43,17 +44,17 @@ func commitBlob(t *testing.T, db storage.Storage, oid storage.OID, text string) 
 func expectRestore(t *testing.T, a *archive.Archive, db storage.Storage) {
 	t.Helper()
 	point, err := a.Resolve(t.Context(), archive.Target{})
-	check(t, err)
+	testutil.Must(t, err)
 	var logs [2][]string
 	for i, log := range []func(func(*storage.Transaction, error) bool){point.Iterate(t.Context(), 0, storage.MaxTID), db.Iterate(t.Context(), 0, storage.MaxTID)} {
 		for txn, err := range log {
-			check(t, err)
+			testutil.Must(t, err)
 			for record, err := range txn.Records {
-				check(t, err)
+				testutil.Must(t, err)
 				blob, err := record.OpenBlob(t.Context())
-				check(t, err)
+				testutil.Must(t, err)
 				data, err := io.ReadAll(blob)
-				check(t, err)
+				testutil.Must(t, err)
 				blob.Close()
 				logs[i] = append(logs[i], fmt.Sprintf("%v %v %q %q", record.TID, record.OID, record.Data, data))
 			}
@@ -68,12 +69,12 @@ func TestEncryptedBackupToS3(t *testing.T) {
 	forEachServer(t, func(t *testing.T, s *server) {
 		ctx, store, db := t.Context(), open(t, s.config()), newDatabase(t)
 		key, _, err := archive.GenerateKey()
-		check(t, err)
+		testutil.Must(t, err)
 		opts := archive.Options{Key: key, TempDir: t.TempDir()}
 		a, err := archive.Init(ctx, store, opts)
-		check(t, err)
+		testutil.Must(t, err)
 		archiver, err := archive.NewArchiver(store, archive.Config{Options: opts, Interval: 10 * time.Millisecond})
-		check(t, err)
+		testutil.Must(t, err)
 		first := commitBlob(t, db, 0, "confidential 1")
 
 		running, cancel := context.WithCancel(ctx)
@@ -91,7 +92,7 @@ func TestEncryptedBackupToS3(t *testing.T) {
 		eventually(t, "the backlog is archived", func() bool { return archiver.Status().Archived == tid })
 		stop()
 		expectRestore(t, a, db)
-		check(t, fs.WalkDir(os.DirFS(s.dir), "bucket/site", func(name string, _ fs.DirEntry, err error) error {
+		testutil.Must(t, fs.WalkDir(os.DirFS(s.dir), "bucket/site", func(name string, _ fs.DirEntry, err error) error {
 			if data, _ := os.ReadFile(filepath.Join(s.dir, name)); bytes.Contains(data, []byte("confidential")) {
 				t.Errorf("%s is not encrypted", name)
 			}
@@ -102,7 +103,7 @@ func TestEncryptedBackupToS3(t *testing.T) {
 		// store's timestamps may have whole seconds, which must separate the two.
 		var newest time.Time
 		for o, err := range store.List(ctx, "") {
-			check(t, err)
+			testutil.Must(t, err)
 			if o.Modified.After(newest) {
 				newest = o.Modified
 			}
@@ -110,22 +111,22 @@ func TestEncryptedBackupToS3(t *testing.T) {
 		eventually(t, "the clock has advanced", func() bool { return time.Since(newest) > 1100*time.Millisecond })
 		earlier := newDatabase(t)
 		for txn, err := range db.Iterate(ctx, first, first) {
-			check(t, err)
+			testutil.Must(t, err)
 			_, err = logcopy.NewWriter(earlier, false).Append(ctx, txn, 0)
-			check(t, err)
+			testutil.Must(t, err)
 		}
 		db = earlier
-		check(t, a.Adopt(ctx, "new"))
+		testutil.Must(t, a.Adopt(ctx, "new"))
 		archiver, err = archive.NewArchiver(store, archive.Config{Options: opts})
-		check(t, err)
-		check(t, archiver.Sync(ctx, archive.Source{Storage: db, ID: "new"}))
+		testutil.Must(t, err)
+		testutil.Must(t, archiver.Sync(ctx, archive.Source{Storage: db, ID: "new"}))
 		eventually(t, "the old blobs have expired", func() bool {
 			_, err := a.Verify(ctx, archive.VerifyOptions{Full: true, Source: db})
-			check(t, err)
+			testutil.Must(t, err)
 			_, err = a.Expire(ctx, archive.ExpireOptions{Retention: time.Millisecond})
-			check(t, err)
+			testutil.Must(t, err)
 			blobs, err := list(ctx, store, "blobs/")
-			check(t, err)
+			testutil.Must(t, err)
 			return len(blobs) == 1
 		})
 		expectRestore(t, a, db)

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const roundTrip = 20 * time.Millisecond
@@ -52,16 +53,9 @@ func pass(d time.Duration) {
 	synctest.Wait()
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func (b *bucket) open(t *testing.T) archive.Store {
 	s, err := s3.NewWithTransport(configFor("http://127.0.0.1:1"), b)
-	check(t, err)
+	testutil.Must(t, err)
 	return s
 }
 

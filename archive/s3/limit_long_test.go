@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestRequestLimitSlowsEveryOperationDown(t *testing.T) {
@@ -28,7 +30,7 @@ func TestRequestLimitSlowsEveryOperationDown(t *testing.T) {
 			for i := range objects {
 				group.Go(func() error { return useObject(t.Context(), s, fmt.Sprint(i, "/")) })
 			}
-			check(t, group.Wait())
+			testutil.Must(t, group.Wait())
 			allowed := requests * q.period / time.Duration(q.requests)
 			if simulated := time.Since(start); simulated > 2*allowed+10*time.Second || q.refused > 3*requests {
 				t.Errorf("%d requests took %v and %d refusals; the limit allows them in %v", requests, simulated, q.refused, allowed)

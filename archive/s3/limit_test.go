@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // quota allows a number of requests in each period.
@@ -73,7 +74,7 @@ func TestRefusedMultipartUploadIsSentAgainAfterThePause(t *testing.T) {
 			return refuse(w, 503, "SlowDown")
 		}
 		data := append(make([]byte, twoParts), "end"...)
-		check(t, b.open(t).Put(t.Context(), "a", bytes.NewReader(data), int64(len(data))))
+		testutil.Must(t, b.open(t).Put(t.Context(), "a", bytes.NewReader(data), int64(len(data))))
 		if !bytes.Equal(b.objects["site/a"].data, data) {
 			t.Error("the stored object differs")
 		}
@@ -97,7 +98,7 @@ func TestStoreThatServesNothingFails(t *testing.T) {
 			}
 			group.Wait()
 			b.intercept = nil
-			check(t, useObject(t.Context(), s, "afterwards/"))
+			testutil.Must(t, useObject(t.Context(), s, "afterwards/"))
 		})
 	}
 }
@@ -116,7 +117,7 @@ func TestObjectThatIsAlwaysRefusedFailsAlone(t *testing.T) {
 		group.Go(func() { expectFailure(t, "Put", try(ctx, s, "Put"), "unavailable") })
 		for range 33 {
 			pass(20 * time.Second)
-			check(t, useObject(ctx, s, "other/"))
+			testutil.Must(t, useObject(ctx, s, "other/"))
 		}
 	})
 }
@@ -129,8 +130,8 @@ func TestEachPageOfDeleteMarkersIsProgress(t *testing.T) {
 			cfg := configFor("http://127.0.0.1:1")
 			cfg.Timeout = pages / 4 * roundTrip
 			s, err := s3.NewWithTransport(cfg, b)
-			check(t, err)
-			check(t, try(t.Context(), s, "Put"))
+			testutil.Must(t, err)
+			testutil.Must(t, try(t.Context(), s, "Put"))
 			b.intercept = func(w http.ResponseWriter, r *http.Request) bool {
 				page, _ := strconv.Atoi(r.URL.Query().Get("continuation-token"))
 				if page < pages {
@@ -156,7 +157,7 @@ func TestOwnerAnswersAClaimUnderARequestLimit(t *testing.T) {
 		b.objects["site/claims/a.claim"] = object{}
 		b.intercept = (&quota{requests: 1, period: 8 * time.Second, status: 503}).intercept
 		owner, err := archive.NewArchiver(b.open(t), archive.Config{})
-		check(t, err)
+		testutil.Must(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		owner.WatchClaims(ctx, archive.Source{ID: "site"})

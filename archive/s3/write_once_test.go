@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -70,7 +71,7 @@ func newHistory(t *testing.T, b *bucket, seed uint64) *history {
 	t.Cleanup(func() { h.db.Close() })
 	if h.opts.TempDir = t.TempDir(); seed%3 == 0 {
 		key, _, err := archive.GenerateKey()
-		check(t, err)
+		testutil.Must(t, err)
 		h.opts.Key = key
 	}
 	faults, limit := rand.New(rand.NewPCG(seed, 2)), &quota{requests: 10, period: time.Second, status: 503}
@@ -105,7 +106,7 @@ func (h *history) commit() {
 
 func (h *history) start() {
 	server, err := archive.NewArchiver(h.bucket.open(h.T), archive.Config{Options: h.opts, NoExpire: true})
-	check(h.T, err)
+	testutil.Must(h.T, err)
 	h.term++
 	source := archive.Source{Storage: h.db, ID: "site", Term: h.term}
 	ctx, cancel := context.WithCancel(h.Context())
@@ -147,7 +148,7 @@ func (h *history) settle() {
 
 func (h *history) play() {
 	a, err := archive.Init(h.Context(), h.bucket.open(h.T), h.opts)
-	check(h.T, err)
+	testutil.Must(h.T, err)
 	h.commit()
 	h.interrupt()
 	for range 4 {
@@ -158,7 +159,7 @@ func (h *history) play() {
 		}
 		h.commit()
 		if h.rand.IntN(2) == 0 {
-			check(h.T, h.db.Pack(h.Context(), storage.PackOptions{Through: h.last}))
+			testutil.Must(h.T, h.db.Pack(h.Context(), storage.PackOptions{Through: h.last}))
 		}
 		h.interrupt()
 		stopPrevious()

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Each step of the command prints a line, at which the child process kills itself.
@@ -24,7 +26,7 @@ func TestAddSurvivesAKillAtEachStep(t *testing.T) {
 				return // their number varies
 			}
 			if left--; left == 0 {
-				must(t, syscall.Kill(os.Getpid(), syscall.SIGKILL))
+				testutil.Must(t, syscall.Kill(os.Getpid(), syscall.SIGKILL))
 				select {}
 			}
 		})

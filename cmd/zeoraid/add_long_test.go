@@ -60,7 +60,7 @@ func (s growingSite) expectUnchanged(status int, text, command string) {
 func TestAddExtendsARunningServer(t *testing.T) {
 	t.Parallel()
 	s := newGrowingSite(t)
-	must(t, os.Chmod(s.conf, 0o640), os.Rename(s.conf, s.dir+"/real"), os.Symlink("real", s.conf))
+	testutil.Must(t, os.Chmod(s.conf, 0o640), os.Rename(s.conf, s.dir+"/real"), os.Symlink("real", s.conf))
 	server, _ := startServer(t, "serve", "-config", s.conf)
 	tid := commitOne(t, server.zeo, 1)
 	s.expectUnchanged(exitClean, "blob-dir DIR/new/blobs", "add backend DIR/new -dry-run")
@@ -74,7 +74,7 @@ func TestAddExtendsARunningServer(t *testing.T) {
 	s.expect(exitClean, "add storage shop", "add database shop DIR/shop1 DIR/shop2")
 	c := openMirrorClient(t, server.zeo, "shop")
 	commitRecords(t, c, 0, "editor", "upload", map[storage.OID]string{0: linkedRecord("Site", 1), 1: blobClassRecord})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	s.expectUnchanged(exitFindings, "-mirror", "add backup DIR/new")
 	wantNone(t, s.expect(exitClean, "add backup main", "add backup DIR/archive2 -key-file DIR/key -mirror shop"), "generated")
 	if info, err := os.Lstat(s.dir + "/real"); err != nil || info.Mode() != 0o640 || readText(t, s.dir+"/key") != key ||
@@ -104,7 +104,7 @@ func TestAddLeavesTheFileAfterARefusal(t *testing.T) {
 	s.expectUnchanged(exitFindings, "overlaps", "add backup DIR/a/archive")
 	s.expectUnchanged(exitFindings, "not a role", "add backend DIR/new -role fast")
 	locked, err := conffile.Open(s.conf)
-	must(t, err)
+	testutil.Must(t, err)
 	s.expectUnchanged(exitFindings, "another command", "add backend DIR/new")
 	writeText(t, s.conf, original+"# saved by an editor\n")
 	if err := locked.Replace(original); err == nil {
@@ -114,7 +114,7 @@ func TestAddLeavesTheFileAfterARefusal(t *testing.T) {
 
 	writeText(t, s.dir+"/broken/Data.fs", "junk")
 	s.expectUnchanged(exitFindings, "is as before", "add database shop DIR/broken DIR/empty")
-	must(t, os.Remove(s.dir+"/broken/Data.fs"))
+	testutil.Must(t, os.Remove(s.dir+"/broken/Data.fs"))
 	s.expect(exitClean, "add storage shop", "add database shop DIR/broken DIR/empty")
 }
 
@@ -150,7 +150,7 @@ func TestAddPrintsWhatItCannotInsert(t *testing.T) {
 	writeText(t, s.dir+"/main.conf", "%include zeoraid.conf\n")
 	writeText(t, s.dir+"/.installed.cfg", "")
 	writeText(t, s.dir+"/parts/zeo/etc/zeo.conf", text)
-	must(t, os.Chmod(s.conf, 0o444))
+	testutil.Must(t, os.Chmod(s.conf, 0o444))
 	line := strings.Count(text[:strings.LastIndex(text, "</filestorage>")], "\n") + 1
 	for file, reason := range map[string]string{"main.conf": "%include", "parts/zeo/etc/zeo.conf": "buildout", "zeoraid.conf": "read-only"} {
 		s.conf = s.dir + "/" + file
@@ -166,16 +166,16 @@ func TestAddGivesNewFilesTheOwnerOfTheStateDirectory(t *testing.T) {
 	}
 	s := newGrowingSite(t)
 	uid, gid := os.Geteuid(), os.Getegid()
-	must(t, os.Mkdir(s.dir+"/1-state", 0o700), os.Mkdir(s.dir+"/disk", 0o755))
+	testutil.Must(t, os.Mkdir(s.dir+"/1-state", 0o700), os.Mkdir(s.dir+"/disk", 0o755))
 	if uid == 0 {
 		uid, gid = 4711, 4712
-		must(t, os.Chown(s.dir+"/1-state", uid, gid), os.Chown(s.conf, uid, gid), os.Chmod(s.dir, 0o755))
+		testutil.Must(t, os.Chown(s.dir+"/1-state", uid, gid), os.Chown(s.conf, uid, gid), os.Chmod(s.dir, 0o755))
 	}
 	s.expect(exitClean, "", "add backup DIR/deep/archive -key-file DIR/key")
 	s.expect(exitClean, "", "add database shop DIR/disk DIR/deep/shop")
 	for _, name := range []string{"zeoraid.conf", "key", "disk", "deep", "shop-state"} {
-		must(t, filepath.Walk(s.dir+"/"+name, func(path string, info fs.FileInfo, err error) error {
-			must(t, err)
+		testutil.Must(t, filepath.Walk(s.dir+"/"+name, func(path string, info fs.FileInfo, err error) error {
+			testutil.Must(t, err)
 			if owner := info.Sys().(*syscall.Stat_t); int(owner.Uid) != uid || int(owner.Gid) != gid {
 				t.Errorf("%s belongs to %d:%d", path, owner.Uid, owner.Gid)
 			}
@@ -189,11 +189,11 @@ func TestAddRefusesAPlaceThatTheServerCannotUse(t *testing.T) {
 		return
 	}
 	s := newGrowingSite(t)
-	must(t, os.Chmod(s.dir, 0o755), os.Mkdir(s.dir+"/1-state", 0o700), os.MkdirAll(s.dir+"/foreign/other", 0o755))
-	must(t, os.Chmod(s.dir+"/foreign", 0o555))
+	testutil.Must(t, os.Chmod(s.dir, 0o755), os.Mkdir(s.dir+"/1-state", 0o700), os.MkdirAll(s.dir+"/foreign/other", 0o755))
+	testutil.Must(t, os.Chmod(s.dir+"/foreign", 0o555))
 	defer os.Chmod(s.dir+"/foreign", 0o755)
 	if os.Geteuid() == 0 {
-		must(t, os.Chown(s.dir+"/1-state", 4711, 4712), os.Mkdir(s.dir+"/closed", 0o700))
+		testutil.Must(t, os.Chown(s.dir+"/1-state", 4711, 4712), os.Mkdir(s.dir+"/closed", 0o700))
 		for _, command := range []string{
 			"add backend DIR/closed/c", "add database shop DIR/new DIR/closed/shop", "add backup DIR/closed/archive",
 			"add backup DIR/new -key-file DIR/closed/key",
@@ -203,7 +203,7 @@ func TestAddRefusesAPlaceThatTheServerCannotUse(t *testing.T) {
 		if left, err := os.ReadDir(s.dir + "/closed"); err != nil || len(left) > 0 {
 			t.Errorf("the refusals have left %v, %v", left, err)
 		}
-		must(t, os.Chmod(s.dir+"/closed", 0o701))
+		testutil.Must(t, os.Chmod(s.dir+"/closed", 0o701))
 		s.expect(exitClean, "edited", "add backend DIR/closed/c")
 	}
 	s.expectUnchanged(exitFindings, "cannot use DIR/foreign", "add backend DIR/foreign")
@@ -243,7 +243,7 @@ func TestAddPrintsTheCommandsForTheOtherHosts(t *testing.T) {
 	}
 	for _, backend := range []string{"/c", "/shop1", "/shop2"} {
 		_, err := os.Stat(dir + backend)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 }
 
@@ -276,7 +276,7 @@ func TestReloadRefusesABackupWithoutAnArchive(t *testing.T) {
 	s.expect(exitFindings, "holds no archive", "reload")
 	s.expect(exitClean, "", "backup init offsite")
 	s.expect(exitClean, "add backup offsite", "reload")
-	must(t, os.Rename(s.dir+"/archive", s.dir+"/unmounted"))
+	testutil.Must(t, os.Rename(s.dir+"/archive", s.dir+"/unmounted"))
 	addKey(t, s.conf, "<raidstorage 1>", "read-policy least-latency")
 	s.expect(exitClean, "read-policy", "reload")
 }
@@ -311,7 +311,7 @@ func TestInitConvertsAMirrorToACluster(t *testing.T) {
 	}
 	old, oldErr := config.Load(s.conf, config.Options{})
 	cfg, err := config.Load(s.dir+"/new/zeoraid.conf", config.Options{Host: "one"})
-	must(t, oldErr, err)
+	testutil.Must(t, oldErr, err)
 	m := cfg.Storages[0].Kind.(*config.Mirror)
 	if len(m.Members) != 3 || m.Members[2].Name != "third" || m.Members[2].Host != "two" || m.Members[1].Host != "one" {
 		t.Fatalf("the backends are %+v", m.Members)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // handWritten returns a configuration in a random style.
@@ -35,7 +36,7 @@ func TestAddOnlyInsertsIntoFilesAsPeopleWriteThem(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path, r := dir+"/zeoraid.conf", rand.New(rand.NewPCG(seeded.Seed(t), 0))
-	must(t, os.Mkdir(dir+"/c $HERE", 0o700)) // or the name would look mistyped
+	testutil.Must(t, os.Mkdir(dir+"/c $HERE", 0o700)) // or the name would look mistyped
 	additions := map[string]config.Addition{
 		"add backend":               {Kind: config.AddBackend, Places: []string{dir + "/c $HERE"}},
 		"add backup":                {Kind: config.AddBackup, Places: []string{dir + "/archive"}},
@@ -46,7 +47,7 @@ func TestAddOnlyInsertsIntoFilesAsPeopleWriteThem(t *testing.T) {
 		text := handWritten(r, dir)
 		writeText(t, path, text)
 		old, err := config.Load(path, config.Options{})
-		must(t, err)
+		testutil.Must(t, err)
 		for want, a := range additions {
 			edit, cfg, err := config.Add(path, text, "", a)
 			if err != nil {

@@ -25,19 +25,19 @@ func requestAs(t *testing.T, uid int, address, request string) (status int, body
 		t.Fatal("only root can act as another user")
 	}
 	dialer := net.Dialer{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		must(t, c.Control(func(fd uintptr) { err = syscall.Fchown(int(fd), uid, uid) }))
+		testutil.Must(t, c.Control(func(fd uintptr) { err = syscall.Fchown(int(fd), uid, uid) }))
 		return err
 	}}
 	method, path, _ := strings.Cut(request, " ")
 	q, err := http.NewRequestWithContext(t.Context(), method, "http://"+address+path, strings.NewReader("{}"))
-	must(t, err)
+	testutil.Must(t, err)
 	q.Header.Set("Content-Type", "application/json")
 	q.Header.Set("Zeoraid-Caller", `{"operator":true}`) // it counts only between hosts
 	answer, err := (&http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true}).RoundTrip(q)
-	must(t, err)
+	testutil.Must(t, err)
 	defer answer.Body.Close()
 	text, err := io.ReadAll(answer.Body)
-	must(t, err)
+	testutil.Must(t, err)
 	return answer.StatusCode, string(text)
 }
 
@@ -73,8 +73,8 @@ func TestAdminPortIsAsPrivateAsTheZEOSocket(t *testing.T) {
 		dir, socket os.FileMode
 		status      int
 	}{{0o700, 0o777, http.StatusForbidden}, {0o755, 0o775, http.StatusForbidden}, {0o755, 0o777, http.StatusOK}} {
-		must(t, os.Chmod(dir, c.dir))
-		must(t, os.Chmod(socket, c.socket))
+		testutil.Must(t, os.Chmod(dir, c.dir))
+		testutil.Must(t, os.Chmod(socket, c.socket))
 		wantOtherUser(t, address, c.status)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +32,7 @@ func newSharedArchive(t *testing.T) *sharedArchive {
 	}
 	a := &sharedArchive{t: t, dir: t.TempDir(), minute: 50}
 	a.program, a.source = a.dir+"/zeoraid", siteWithDeletedFolder(t, a.dir+"/a.fs", a.dir+"/a")
-	must(t, os.Chmod(filepath.Dir(a.dir), 0o755), os.Chmod(a.dir, 0o777), exec.Command("cp", executable(t), a.program).Run())
+	testutil.Must(t, os.Chmod(filepath.Dir(a.dir), 0o755), os.Chmod(a.dir, 0o777), exec.Command("cp", executable(t), a.program).Run())
 	a.run(archiveOwner, nil, "zeoraid backup init site -key-file backup.key && chmod a+r backup.key")
 	return a
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -37,7 +38,7 @@ func argsAdvisedFor(t *testing.T, out, purpose string) (args []string) {
 func filesOf(t *testing.T, pattern string) []string {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
-	must(t, err)
+	testutil.Must(t, err)
 	return files
 }
 
@@ -58,7 +59,7 @@ func tornArchive(t *testing.T) (source storage.Storage, dir string) {
 	upload(58, linkedRecord("Page"))
 	for _, blob := range filesOf(t, dir+"/blobs/*/*") {
 		if !slices.Contains(copied, blob) {
-			must(t, os.Remove(blob))
+			testutil.Must(t, os.Remove(blob))
 		}
 	}
 	return source, dir
@@ -80,21 +81,21 @@ func TestCommandsNameTheLatestCompleteStateOfATornCopy(t *testing.T) {
 			runExpecting(t, exitClean, "", offeredArgs(t, out)...)
 			wantCopyOf(t, source, minute, "restored.fs", "restored-blobs")
 			for _, file := range filesOf(t, "restored*") {
-				must(t, os.RemoveAll(file))
+				testutil.Must(t, os.RemoveAll(file))
 			}
 		}
 	}
 	wantOffers(53, "-allow-missing-blobs")
 
 	// The state before a missing segment lacks a blob too.
-	must(t, os.Remove(filesOf(t, dir+"/log/*/*-"+minuteTID(56).String()+"-*")[0]))
+	testutil.Must(t, os.Remove(filesOf(t, dir+"/log/*/*-"+minuteTID(56).String()+"-*")[0]))
 	wantOffers(53, "")
 }
 
 func TestNoStateIsOfferedIfNoneIsComplete(t *testing.T) {
 	t.Chdir(t.TempDir())
 	_, dir := tornArchive(t)
-	must(t, os.RemoveAll(dir+"/blobs"))
+	testutil.Must(t, os.RemoveAll(dir+"/blobs"))
 	wantRefusal(t, ".", "hint: restore without the missing blobs", "restore", dir, "restored.fs", "-blob-dir", "restored-blobs")
 }
 
@@ -103,7 +104,7 @@ func configureTornSite(t *testing.T, otherKeys string) (source storage.Storage) 
 	t.Helper()
 	source, dir := tornArchive(t)
 	mirror := func(name, keys string) string {
-		must(t, os.Mkdir(name, 0o700))
+		testutil.Must(t, os.Mkdir(name, 0o700))
 		backend := "<filestorage a>\npath " + name + "/Data.fs\nblob-dir " + name + "/blobs\n</filestorage>\n"
 		return "<raidstorage " + name + ">\n" + backend + keys + "</raidstorage>\n"
 	}
@@ -131,7 +132,7 @@ func TestOfferedRestoreOfAServerLeavesAHealthyMirrorAlone(t *testing.T) {
 	source := configureTornSite(t, "")
 	other := siteWithDeletedFolder(t, "other/Data.fs", "other/blobs")
 	commitRecords(t, other, 59, "", "", map[storage.OID]string{9: linkedRecord("Page")})
-	must(t, other.Close())
+	testutil.Must(t, other.Close())
 	restoreOffered(t, "mirror other stays as it is")
 	wantCopyOf(t, source, 53, "main/Data.fs", "main/blobs")
 	runExpecting(t, exitClean, "8 objects", "fs", "check", "other/Data.fs") // with the last one
@@ -182,7 +183,7 @@ func TestOfferedRestoresTakeNoOtherSiteBack(t *testing.T) {
 func TestFailedRestoreOfOneSiteOffersToRestoreTheOthers(t *testing.T) {
 	t.Chdir(t.TempDir())
 	configureTwoLostSites(t)
-	must(t, os.RemoveAll("archive/blobs")) // no state is complete, so the preview offers nothing
+	testutil.Must(t, os.RemoveAll("archive/blobs")) // no state is complete, so the preview offers nothing
 	out := runExpecting(t, exitUnknown, "-allow-missing-blobs", "restore", "-config", "zeo.conf", "-yes")
 	runExpecting(t, exitClean, "prepared", append(argsAdvisedFor(t, out, "without that of mirror main"), "-yes")...)
 }

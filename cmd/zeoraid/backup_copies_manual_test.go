@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -32,9 +33,9 @@ func TestManualKeepsAMonthlyBackup(t *testing.T) {
 	e.follow(manual.Find(t, "setups/archives.md", "/mnt/backup/monthly"), exitClean)
 	e.publish("later")
 	e.stop()
-	must(t, os.RemoveAll(e.root+"/mnt/backup/site"))
+	testutil.Must(t, os.RemoveAll(e.root+"/mnt/backup/site"))
 	months, err := filepath.Glob(e.root + "/mnt/backup/monthly/20??-??")
-	must(t, err)
+	testutil.Must(t, err)
 	if len(months) != 1 {
 		t.Fatalf("the monthly backups are %q", months)
 	}
@@ -48,7 +49,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	old, encrypted, key := e.root+"/mnt/backup/site", e.root+"/mnt/backup/encrypted", e.root+"/etc/zeoraid/new.key"
 	c := client(t, e.zeo)
 	commitRecords(t, c, 20, "editor", "", map[storage.OID]string{exampleLogo: blobClassRecord})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	awaitArchived(t, e.admin, minuteTID(20))
 	e.do("pack")
 	e.stop()
@@ -74,7 +75,7 @@ func TestManualEncryptsAnArchiveWithItsHistory(t *testing.T) {
 	if out := e.do("backup", "status"); !strings.Contains(out, first) {
 		t.Errorf("the new archive does not begin at %s:\n%s", first, out)
 	}
-	must(t, os.RemoveAll(old), os.RemoveAll(e.root+"/srv/history"))
+	testutil.Must(t, os.RemoveAll(old), os.RemoveAll(e.root+"/srv/history"))
 
 	before, blobs := minuteTID(20)-1, e.root+"/blobs"
 	runExpecting(t, exitClean, "", "restore", encrypted, e.root+"/a.fs", "-blob-dir", blobs, "-key-file", key, "-at", before.String())

@@ -7,13 +7,14 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestManualCreatesAnArchiveThatASecondKeyOpens(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	key, public, err := archive.GenerateKey()
-	must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
+	testutil.Must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
 	step := manual.Find(t, "setups/archives.md", "-recipient").WithoutOutput()
 	exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "AGE-PUBLIC-KEY", public}}.follow(step)
 	expectOutput(t, exitRecovering, "incomplete", "backup", "status", dir+"/site", "-key-file", dir+"/escrow")
@@ -23,9 +24,9 @@ func TestGeneratedKeySuitsAPostQuantumRecipient(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	key, public, err := archive.GenerateKeyFor([]string{"age1pq1"})
-	must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
+	testutil.Must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
 	_, classic, err := archive.GenerateKey()
-	must(t, err)
+	testutil.Must(t, err)
 	for want, args := range map[string][]string{
 		"mix post-quantum":      {dir + "/site", "-recipient", public, "-recipient", classic},
 		"not an age public key": {dir + "/site", "-recipient", "age1"},

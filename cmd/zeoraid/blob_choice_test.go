@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -117,10 +118,10 @@ func TestPastedHintsChooseTheirCopyOfABlob(t *testing.T) {
 			s := newChoiceSite(t, len(c.files) > 1, c.backup)
 			for i, contents := range c.files {
 				file := filepath.Join(s.blobDirs["ab"[i:i+1]], blobdir.File(blobdir.Bushy, chosenOID, s.tid))
-				must(t, os.Remove(file), os.WriteFile(file, []byte(contents), 0o400))
+				testutil.Must(t, os.Remove(file), os.WriteFile(file, []byte(contents), 0o400))
 			}
 			if !c.sums {
-				must(t, os.Remove(s.dir+"/disk/Data.fs"+blobdir.SumsSuffix), os.Remove(s.dir+"/b.fs"+blobdir.SumsSuffix))
+				testutil.Must(t, os.Remove(s.dir+"/disk/Data.fs"+blobdir.SumsSuffix), os.Remove(s.dir+"/b.fs"+blobdir.SumsSuffix))
 			}
 			if s.start(); c.backup {
 				awaitArchived(t, s.admin, s.tid)
@@ -143,9 +144,9 @@ func TestRecoverNamesThePlaceOfTheBlobsThatItHasReplaced(t *testing.T) {
 	t.Parallel()
 	s := newChoiceSite(t, true, false)
 	file := filepath.Join(s.blobDirs["a"], blobdir.File(blobdir.Bushy, chosenOID, s.tid))
-	must(t, os.Remove(file), os.WriteFile(file, []byte("cOntent"), 0o400))
+	testutil.Must(t, os.Remove(file), os.WriteFile(file, []byte("cOntent"), 0o400))
 	for _, data := range []string{s.dir + "/disk/Data.fs", s.dir + "/b.fs"} {
-		must(t, os.Remove(data+".sums"), os.Remove(data+blobdir.SumsSuffix))
+		testutil.Must(t, os.Remove(data+".sums"), os.Remove(data+blobdir.SumsSuffix))
 	}
 	s.server, s.stop = startServer(t, "serve", "-config", s.conf, "-admin", "127.0.0.1:0", "-force", "a")
 
@@ -164,14 +165,14 @@ func TestRestoreNamesABlobThatIsShorterThanOnTheOnlyBackend(t *testing.T) {
 	t.Parallel()
 	s := newChoiceSite(t, false, false)
 	nightly := t.TempDir()
-	must(t, os.CopyFS(nightly+"/blobs", os.DirFS(s.blobDirs["a"])))
+	testutil.Must(t, os.CopyFS(nightly+"/blobs", os.DirFS(s.blobDirs["a"])))
 	writeText(t, nightly+"/Data.fs", readText(t, s.dir+"/disk/Data.fs"))
-	must(t, os.Truncate(filepath.Join(nightly, "blobs", blobdir.File(blobdir.Bushy, chosenOID, s.tid)), 3))
+	testutil.Must(t, os.Truncate(filepath.Join(nightly, "blobs", blobdir.File(blobdir.Bushy, chosenOID, s.tid)), 3))
 	s.start()
 	commitOne(t, s.zeo, chosenOID+1)
 	s.stop()
 	s.exitStatus(t)
-	must(t, os.Remove(s.dir+"/disk/Data.fs"+blobdir.SumsSuffix)) // otherwise the backend's file is restored
+	testutil.Must(t, os.Remove(s.dir+"/disk/Data.fs"+blobdir.SumsSuffix)) // otherwise the backend's file is restored
 	runExpecting(t, exitClean, s.tid.String()+" is cut short after 3 of 7 bytes",
 		"restore", "-config", s.conf, "-from", nightly+"/Data.fs", "-blob-dir", nightly+"/blobs", "-yes")
 }

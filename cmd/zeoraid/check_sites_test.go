@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -131,12 +132,12 @@ func TestCheckLeavesAHungFileBehind(t *testing.T) {
 	d := newIntranet(t)
 	cfg, err := config.Load(d.dir+"/zeo.conf", config.Options{})
 	hung := d.dir + "/hung.fs"
-	must(t, err, syscall.Mkfifo(hung, 0o600))
+	testutil.Must(t, err, syscall.Mkfifo(hung, 0o600))
 	cfg.Storages = append(cfg.Storages, config.Storage{Name: "hung", Kind: &config.FileStorage{Path: hung}})
 	advice, _ := checkSites(t.Context(), cfg, 200*time.Millisecond)
 	d.wantAdvice(fmt.Sprint(advice), "storage hung was searched only in part")
 	writer, err := os.OpenFile(hung, os.O_RDWR, 0) // ends the abandoned call
-	must(t, err, os.Remove(hung), writer.Close())
+	testutil.Must(t, err, os.Remove(hung), writer.Close())
 }
 
 func TestInitKeepsTheSitesOfItsSource(t *testing.T) {

@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const childTestVariable = "RAIDSTORAGE_TEST_CHILD"
@@ -22,7 +24,7 @@ func ranInChild(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(childTestVariable) != "" {
 		_, err := io.Copy(io.Discard, os.Stdin) // until the parent's test may run
-		must(t, err)
+		testutil.Must(t, err)
 		return false
 	}
 	var timeout time.Duration
@@ -34,10 +36,10 @@ func ranInChild(t *testing.T) bool {
 	cmd.Env = append(os.Environ(), childTestVariable+"=1")
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &out, time.Minute
 	gate, err := cmd.StdinPipe()
-	must(t, err)
-	must(t, cmd.Start())
+	testutil.Must(t, err)
+	testutil.Must(t, cmd.Start())
 	t.Parallel()
-	must(t, gate.Close())
+	testutil.Must(t, gate.Close())
 	if err := cmd.Wait(); err != nil || !bytes.Contains(out.Bytes(), []byte("--- PASS: "+t.Name()+" ")) {
 		t.Errorf("the test did not pass in a child process: %v\n%s", err, &out)
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,7 +22,7 @@ func TestTimesAreNotTrustedWhileTransactionsAreDatedInTheFuture(t *testing.T) {
 	}
 	lastTID := func() storage.TID {
 		tid, err := client(t, e.zeo).LastTID(t.Context())
-		must(t, err)
+		testutil.Must(t, err)
 		return tid
 	}
 	expect(exitClean, false, "status", "-config", e.conf)

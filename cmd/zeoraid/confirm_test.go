@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestTyposDoNotSuggestDestructiveCommands(t *testing.T) {
@@ -85,13 +86,13 @@ func TestEmptyVariableDoesNotSelectTheServerOfADestructiveCommand(t *testing.T) 
 		set := f.env.newFlagSet("zeoraid "+string(op), "", "")
 		f.register(set)
 		f.defaultURL = production
-		must(t, set.Parse(args))
+		testutil.Must(t, set.Parse(args))
 		return f.env.operate(t.Context(), &f, op, q) == exitUnknown && strings.Contains(errs.String(), "is empty")
 	}
 	for empty, unset := range map[string]string{adminEnvVar: configEnvVar, configEnvVar: adminEnvVar} {
 		t.Setenv(empty, "")
 		t.Setenv(unset, "")
-		must(t, os.Unsetenv(unset))
+		testutil.Must(t, os.Unsetenv(unset))
 		for op, q := range map[admin.Op]admin.Request{
 			admin.OpPack: {}, admin.OpRewind: {Through: admin.TID(old)}, admin.OpForget: {Storage: "files"},
 			admin.OpRecover: {Backend: "a", Rollback: true}, admin.OpVerify: {AcceptDamage: true},

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -41,11 +42,11 @@ func pairMachine(t *testing.T, archives string) string {
 		}
 		for _, backend := range []string{"a", "b"} {
 			text += fmt.Sprintf("<filestorage %s>\npath %s/%s%[1]s/Data.fs\n</filestorage>\n", backend, dir, name)
-			must(t, os.Mkdir(dir+"/"+name+backend, 0o700))
+			testutil.Must(t, os.Mkdir(dir+"/"+name+backend, 0o700))
 		}
 		text += "</raidstorage>\n"
 	}
-	must(t, os.WriteFile(dir+"/zeo.conf", []byte(text), 0o600))
+	testutil.Must(t, os.WriteFile(dir+"/zeo.conf", []byte(text), 0o600))
 	return dir
 }
 
@@ -55,7 +56,7 @@ type pairClient []*zeoclient.Storage
 func dialPair(t *testing.T, address string) (p pairClient) {
 	for _, name := range []string{"1", "2"} {
 		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Storage: name})
-		must(t, err)
+		testutil.Must(t, err)
 		t.Cleanup(func() { c.Close() })
 		p = append(p, c)
 	}
@@ -88,7 +89,7 @@ func (p pairClient) commit(ctx context.Context, oid storage.OID, value string) (
 func (p pairClient) set(t *testing.T, oid storage.OID, value string) [2]storage.TID {
 	t.Helper()
 	tids, err := p.commit(t.Context(), oid, value)
-	must(t, err)
+	testutil.Must(t, err)
 	return tids
 }
 
@@ -109,7 +110,7 @@ func awaitPair(t *testing.T, archives string, tids [2]storage.TID) (all [2]*arch
 			continue
 		}
 		a, err := archive.Open(t.Context(), archive.Dir(fmt.Sprint(archives, "/", i+1)), archive.Options{})
-		must(t, err)
+		testutil.Must(t, err)
 		awaitCondition(t, "the backup", func() bool {
 			all[i], err = a.Resolve(t.Context(), archive.Target{FullHistory: true})
 			return err == nil && all[i].TID >= tid
@@ -126,10 +127,10 @@ func splitArchives(t *testing.T) string {
 	p := dialPair(t, s.zeo)
 	p.set(t, 1, "data")
 	awaitPair(t, archives, p.set(t, 0, "whole"))
-	must(t, os.Rename(archives+"/2", archives+"/away"), os.WriteFile(archives+"/2", nil, 0o600))
+	testutil.Must(t, os.Rename(archives+"/2", archives+"/away"), os.WriteFile(archives+"/2", nil, 0o600))
 	awaitPair(t, archives, [2]storage.TID{p.set(t, 0, "half")[0]})
 	stop()
-	must(t, os.Remove(archives+"/2"), os.Rename(archives+"/away", archives+"/2"))
+	testutil.Must(t, os.Remove(archives+"/2"), os.Rename(archives+"/away", archives+"/2"))
 	return archives
 }
 
@@ -144,9 +145,9 @@ func TestRestoreIfMissingKeepsTransactionsWhole(t *testing.T) {
 			dir := pairMachine(t, archives)
 			if done != "" { // the other mirror cannot create its file
 				obstacle := dir + "/" + strings.Trim("12", done) + "a/Data.fs.partial.lock"
-				must(t, os.Mkdir(obstacle, 0o700))
+				testutil.Must(t, os.Mkdir(obstacle, 0o700))
 				wantRefusedStart(t, dir, "restored from the backup")
-				must(t, os.RemoveAll(obstacle))
+				testutil.Must(t, os.RemoveAll(obstacle))
 			}
 			s, stop := serveMachine(t, dir)
 			wantRoots(t, s.zeo, "whole", "whole")
@@ -216,7 +217,7 @@ func wantArchivedPoints(t *testing.T, archives string, commits [][2]storage.TID)
 	t.Helper()
 	last, found, n := commits[len(commits)-1], false, 0
 	for _, history := range awaitPair(t, archives, last) {
-		must(t, history.ConsistentPoints(t.Context(), func(_ storage.TID, p points.Point) bool {
+		testutil.Must(t, history.ConsistentPoints(t.Context(), func(_ storage.TID, p points.Point) bool {
 			wantUnsplit(t, p, commits)
 			found, n = found || maps.Equal(p, points.Point{"1": last[0], "2": last[1]}), n+len(p)/2
 			return true
@@ -258,7 +259,7 @@ func TestPointsAndRewindsSplitNoTransactionOfRunningClients(t *testing.T) {
 	commits := stop()
 	for _, text := range cuts {
 		cut, err := points.Parse(text)
-		must(t, err)
+		testutil.Must(t, err)
 		wantUnsplit(t, cut, commits)
 	}
 	wantArchivedPoints(t, archives, append(commits, p.set(t, 100, "last")))

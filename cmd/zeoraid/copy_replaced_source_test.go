@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Otherwise a restore from the archive brings back what an operator has redacted.
@@ -57,7 +59,7 @@ func TestRepeatedCopyKeepsAnArchivedBlobThatHasDecayedInTheSource(t *testing.T) 
 	args := []string{"copy", path, dest, "-blob-dir", e.disk(1) + "/blobs"}
 	runExpecting(t, exitClean, "", args...)
 	decay := func(contents string) {
-		must(t, os.Remove(logo))
+		testutil.Must(t, os.Remove(logo))
 		writeText(t, logo, contents)
 	}
 
@@ -65,13 +67,13 @@ func TestRepeatedCopyKeepsAnArchivedBlobThatHasDecayedInTheSource(t *testing.T) 
 	runExpecting(t, exitClean, "was not compared", args...)
 	e.start()
 	e.stop()
-	must(t, os.Remove(path+".blobsums")) // as on a server of Python
+	testutil.Must(t, os.Remove(path+".blobsums")) // as on a server of Python
 	for _, contents := range []string{"#" + intact[1:], intact[:2], intact + "\x00\x00"} {
 		decay(contents)
 		e.bypass(1, contents)
 		runExpecting(t, exitFindings, "may have decayed", args...)
 	}
-	must(t, os.Remove(logo))
+	testutil.Must(t, os.Remove(logo))
 	runExpecting(t, exitClean, "up to date", args...)
 	if got := restoredLogo(t, dest); got != intact {
 		t.Errorf("the archive restores the blob %q, want %q", got, intact)
@@ -91,7 +93,7 @@ func TestRepeatedCopyIgnoresADamagedBlobOfAServer(t *testing.T) {
 	intact, dest := readText(t, e.logoFile(1, 0)), emptyArchive(t, e.root+"/offsite", nil)
 	runExpecting(t, exitClean, "", "copy", e.zeo, dest)
 	for _, disk := range []int{1, 2} {
-		must(t, os.Remove(e.logoFile(disk, 0)))
+		testutil.Must(t, os.Remove(e.logoFile(disk, 0)))
 		writeText(t, e.logoFile(disk, 0), "#"+intact[1:])
 	}
 	runExpecting(t, exitClean, "was not compared", "copy", e.zeo, dest)

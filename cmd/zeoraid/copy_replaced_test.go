@@ -26,7 +26,7 @@ import (
 func (e *exampleServer) replaceLogo(contents string) {
 	e.stop()
 	for _, disk := range []int{1, 2} {
-		must(e.t, os.Remove(e.logoFile(disk, 0)))
+		testutil.Must(e.t, os.Remove(e.logoFile(disk, 0)))
 		writeText(e.t, e.logoFile(disk, 0), contents)
 	}
 	e.start()
@@ -44,7 +44,7 @@ func restoredLogo(t *testing.T, dir string, flags ...string) string {
 func countBases(t *testing.T, dir string) int {
 	t.Helper()
 	bases, err := filepath.Glob(dir + "/base/*/manifest.json")
-	must(t, err)
+	testutil.Must(t, err)
 	return len(bases)
 }
 
@@ -109,7 +109,7 @@ func TestCopyContinuesWithoutAReplacedBlobThatTheSourceHasLost(t *testing.T) {
 	current := emptyArchive(t, e.root+"/current", nil)
 	runExpecting(t, exitClean, "", "copy", source, current)
 	files, err := filepath.Glob(fmt.Sprintf("%s/blobs/*/%x.*", source, sha256.Sum256([]byte("[redacted]"))))
-	must(t, err, os.Remove(files[0]))
+	testutil.Must(t, err, os.Remove(files[0]))
 
 	runExpecting(t, exitClean, "may have its old contents", "copy", source, older, "-allow-missing-blobs")
 	wantNone(t, runExpecting(t, exitClean, "up to date", "copy", source, current, "-allow-missing-blobs"), "warning")
@@ -129,7 +129,7 @@ func TestCopyWritesNoBaseForDamageThatIsAcceptedAsItIs(t *testing.T) {
 	e.do("verify", "-blobs")
 	e.stop()
 	for _, disk := range []int{1, 2} {
-		must(t, os.Remove(e.logoFile(disk, 0)))
+		testutil.Must(t, os.Remove(e.logoFile(disk, 0)))
 		writeText(t, e.logoFile(disk, 0), "blob X")
 	}
 	e.start()
@@ -153,7 +153,7 @@ func TestCopyBringsBackNoReplacedBlobThatItHasPackedAway(t *testing.T) {
 	e := newArchivedExample(t, "")
 	c := client(t, e.zeo)
 	commitRecords(t, c, 20, "editor", "", map[storage.OID]string{exampleLogo: blobClassRecord})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	awaitArchived(t, e.admin, minuteTID(20))
 	e.replaceLogo("[redacted]")
 	e.do("pack")
@@ -173,14 +173,14 @@ func TestCopyComparesReplacedBlobsOnlyOnce(t *testing.T) {
 	e.replaceLogo("[redacted]")
 	ctx, private := t.Context(), opening.Private[*archive.Archiver]()
 	source, err := location.Location{Kind: location.Archive, Target: e.root + "/mnt/backup/site"}.Read(ctx, archive.Target{})
-	must(t, err)
+	testutil.Must(t, err)
 	point := source.(*location.Archived).Point
 	ar, err := archive.NewArchiver(archive.Dir(emptyArchive(t, e.root+"/offsite", nil)), archive.Config{})
-	must(t, err)
-	must(t, ar.Sync(ctx, archive.Source{Storage: source}))
+	testutil.Must(t, err)
+	testutil.Must(t, ar.Sync(ctx, archive.Source{Storage: source}))
 
 	copied, err := private.CopyReplaced(ctx, ar, source, 0, func(compare.BlobID, error) { t.Error("the source is reported as damaged") })
-	must(t, err)
+	testutil.Must(t, err)
 	if !copied.Covers(point) {
 		t.Error("the next poll would compare the replaced blobs again")
 	}

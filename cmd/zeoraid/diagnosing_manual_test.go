@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -22,7 +23,7 @@ func TestDiagnosingManual(t *testing.T) {
 
 	connect := func(label string) *zeoclient.Storage {
 		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{e.zeo}, Label: label})
-		must(t, err)
+		testutil.Must(t, err)
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
@@ -41,9 +42,9 @@ func TestDiagnosingManual(t *testing.T) {
 		return txn, err
 	}
 	txn, err := vote(one, "", "/Plone/front-page/view", minuteTID(0))
-	must(t, err)
+	testutil.Must(t, err)
 	serial, err := txn.Finish(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	for range 2 {
 		if _, err := vote(two, "", "/Plone/news/view", minuteTID(0)); err == nil {
 			t.Fatal("a stale write has not conflicted")
@@ -52,7 +53,7 @@ func TestDiagnosingManual(t *testing.T) {
 	e.watch(manual.Find(t, "guide/diagnosing.md", "zeoraid conflicts"), exitClean)
 
 	_, err = vote(two, "editor", "/Plone/newsletter/send", serial)
-	must(t, err)
+	testutil.Must(t, err)
 	blocked := make(chan error, 1)
 	go func() {
 		txn, err := vote(one, "", "/Plone/front-page/view", serial)
@@ -78,7 +79,7 @@ func TestDiagnosingManual(t *testing.T) {
 	if disconnect.Check(asShown.Replace(out)); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, out)
 	}
-	must(t, <-blocked)
+	testutil.Must(t, <-blocked)
 }
 
 func TestManualShowsTheHistoryOfATitle(t *testing.T) {

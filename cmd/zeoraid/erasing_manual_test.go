@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -27,9 +28,9 @@ import (
 func filesWith(t *testing.T, root, text string) (found []string) {
 	t.Helper()
 	decoder, err := zstd.NewReader(nil)
-	must(t, err)
+	testutil.Must(t, err)
 	defer decoder.Close()
-	must(t, filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+	testutil.Must(t, filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		var data []byte
 		if err == nil && entry.Type().IsRegular() {
 			data, err = os.ReadFile(path)
@@ -64,7 +65,7 @@ func TestErasingManual(t *testing.T) {
 		conf += fmt.Sprintf("<raidstorage %s>\nstate-dir %s/state/%[1]s\nfree-space-warning off\n", name, e.root)
 		for i, backend := range []string{"first", "second"} {
 			dir := e.disk(i+1) + "/" + name
-			must(t, os.Mkdir(dir, 0o700))
+			testutil.Must(t, os.Mkdir(dir, 0o700))
 			conf += fmt.Sprintf("<filestorage %s>\npath %s/Data.fs\nblob-dir %[2]s/blobs\n</filestorage>\n", backend, dir)
 		}
 		conf += fmt.Sprintf("<backup offsite>\nurl %s/mnt/backup/%s\ninterval 100ms\n</backup>\n</raidstorage>\n", e.root, name)
@@ -85,13 +86,13 @@ func TestErasingManual(t *testing.T) {
 		for disk := range 2 {
 			dir := e.disk(disk+1) + "/" + name
 			s, err := filestorage.Open(t.Context(), dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
-			must(t, err)
+			testutil.Must(t, err)
 			commitRecords(t, s, 1, "", "", contents[name])
 			if name == "main" { // as after a restore, whose own transaction would be dated seconds ahead
 				commitRecords(t, s, 10, "", "", contents[name])
-				must(t, s.TruncateAfter(t.Context(), minuteTID(1), minuteTID(10)))
+				testutil.Must(t, s.TruncateAfter(t.Context(), minuteTID(1), minuteTID(10)))
 			}
-			must(t, s.Close())
+			testutil.Must(t, s.Close())
 		}
 	}
 	e.start()
@@ -102,9 +103,9 @@ func TestErasingManual(t *testing.T) {
 			return strings.Contains(out, " to "+minuteTID(1).String())
 		})
 		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{e.zeo}, Storage: name})
-		must(t, err)
+		testutil.Must(t, err)
 		commitRecords(t, c, 20, "editor", descriptions[name], map[storage.OID]string{0: root(nil)})
-		must(t, c.Close())
+		testutil.Must(t, c.Close())
 	}
 
 	wantIn := func(places ...string) {
@@ -127,7 +128,7 @@ func TestErasingManual(t *testing.T) {
 		Transactions int64
 		OldData      []admin.OldData `json:"old_data"`
 	}
-	must(t, json.Unmarshal([]byte(e.do("usage", "-mirror", "main", "-json")), &report))
+	testutil.Must(t, json.Unmarshal([]byte(e.do("usage", "-mirror", "main", "-json")), &report))
 	table := e.do("usage", "-mirror", "main")
 	for _, path := range filesWith(t, e.disk(2)+"/main", secret) {
 		top := "/main/" + strings.Split(path, "/")[1]
@@ -169,9 +170,9 @@ func TestErasingManual(t *testing.T) {
 		t.Errorf("an object still has the name:\n%s", out)
 	}
 	c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{e.zeo}, Storage: "main"})
-	must(t, err)
+	testutil.Must(t, err)
 	commitRecords(t, c, 21, "editor", "/Plone/edit", map[storage.OID]string{0: root(nil)})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	e.follow(round, exitClean)
 	e.follow(round, exitClean)
 	if _, out := e.terminal(search.Text); out != "" {

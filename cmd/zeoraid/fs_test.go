@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -98,7 +99,7 @@ func TestCopyKeepsTheModeOnlyBesideTheOriginal(t *testing.T) {
 	file, blobDir := blobs(t)
 	home, elsewhere := filepath.Dir(file), t.TempDir()
 	homeLink, fileLink := filepath.Join(elsewhere, "home"), filepath.Join(elsewhere, "link.fs")
-	must(t, errors.Join(os.Chmod(file, 0o664), os.Chmod(blobDir, 0o775), os.Symlink(home, homeLink), os.Symlink(file, fileLink)))
+	testutil.Must(t, errors.Join(os.Chmod(file, 0o664), os.Chmod(blobDir, 0o775), os.Symlink(home, homeLink), os.Symlink(file, fileLink)))
 	for _, c := range []struct {
 		name, original, dir string
 		file, blobs         os.FileMode
@@ -113,7 +114,7 @@ func TestCopyKeepsTheModeOnlyBesideTheOriginal(t *testing.T) {
 		runExpecting(t, exitClean, "", "fs", "rechecksum", c.original, fresh+".new")
 		for suffix, want := range map[string]os.FileMode{".fs": c.file, ".new": c.file, ".blobs": c.blobs} {
 			info, err := os.Stat(fresh + suffix)
-			must(t, err)
+			testutil.Must(t, err)
 			if got := info.Mode().Perm(); got != want {
 				t.Errorf("%s: the copy %s has mode %v, want %v", c.name, suffix, got, want)
 			}
@@ -431,7 +432,7 @@ func TestFSCommandsDoNotCallABackupDamaged(t *testing.T) {
 	var compressed bytes.Buffer
 	w := gzip.NewWriter(&compressed)
 	_, err := w.Write([]byte(data))
-	must(t, err, w.Close())
+	testutil.Must(t, err, w.Close())
 	writeText(t, "restored.fs", "precious")
 	for name, text := range map[string]string{
 		"a.fsz":                        "> restored-2.fs",

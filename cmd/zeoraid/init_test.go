@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func readText(t *testing.T, path string) string {
@@ -152,7 +153,7 @@ func TestInitClosesTheDirectoriesOfBackendsToOtherUsers(t *testing.T) {
 	runExpecting(t, exitClean, "", "init", "-config", "first/zeoraid.conf", "-admin", "127.0.0.1:0", "first", "disk/second")
 	for dir, want := range map[string]os.FileMode{"first": 0o750, "disk": 0o755, "disk/second": 0o750} {
 		info, err := os.Stat(dir)
-		must(t, err)
+		testutil.Must(t, err)
 		if got := info.Mode().Perm(); got != want {
 			t.Errorf("%s has the mode %o, want %o", dir, got, want)
 		}

@@ -194,7 +194,7 @@ func (p jsonPage) useFiles() {
 	p.result(exitClean, "restore", "DIR/second DIR/restored.fs -blob-dir DIR/restored-blobs")
 	p.result(exitClean, "backup expire", "DIR/second -retention 30d")
 	p.result(exitClean, "backup adopt", "DIR/second")
-	must(p.t, os.RemoveAll(filepath.Join(p.dir, "second", "blobs")))
+	testutil.Must(p.t, os.RemoveAll(filepath.Join(p.dir, "second", "blobs")))
 	p.result(exitFindings, "backup verify", "DIR/second")
 	p.result(exitFindings, "backup status ARCHIVE", "DIR/second")
 	p.result(exitClean, "backup init", "DIR/third")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -48,33 +49,27 @@ func (l *searchedLog) Iterate(ctx context.Context, from, through storage.TID) it
 }
 
 func newSearchedLog(t *testing.T, hold chan struct{}) *searchedLog {
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	ctx, l := t.Context(), &searchedLog{path: filepath.Join(t.TempDir(), "Data.fs"), hold: hold}
 	file, err := filestorage.Open(ctx, l.path, filestorage.Options{})
-	check(err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { file.Close() })
 	l.Storage = file
 	for i := range 40 {
 		txn, err := file.Begin(ctx, storage.Meta{User: fmt.Appendf(nil, "/acl_users user%d", i%2), Description: fmt.Appendf(nil, "/Page-%d/\xff\nedit", i+1)})
-		check(err)
+		testutil.Must(t, err)
 		for j := range i%3 + 1 {
-			check(txn.Store(ctx, storage.OID(3*i+j), 0, []byte("data")))
+			testutil.Must(t, txn.Store(ctx, storage.OID(3*i+j), 0, []byte("data")))
 		}
 		_, err = txn.Vote(ctx)
-		check(err)
+		testutil.Must(t, err)
 		tid, err := txn.Finish(ctx)
-		check(err)
+		testutil.Must(t, err)
 		l.tids = append(l.tids, tid)
 	}
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": l}})
-	check(err)
+	testutil.Must(t, err)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(err)
+	testutil.Must(t, err)
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(listener) })
 	t.Cleanup(func() {

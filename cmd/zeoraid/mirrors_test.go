@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -77,7 +78,7 @@ func TestNoCommandIgnoresOneOfTwoMirrors(t *testing.T) {
 	t.Parallel()
 	s, conf := newThreeMirrors(t), filepath.Join(t.TempDir(), "zeo.conf")
 	mirror := "<raidstorage main>\nstate-dir " + conf + ".state\n<filestorage a>\npath " + conf + ".fs\n</filestorage>\n</raidstorage>\n"
-	must(t, os.WriteFile(conf, []byte("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<admin>\naddress none\n</admin>\n"+mirror), 0o600))
+	testutil.Must(t, os.WriteFile(conf, []byte("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<admin>\naddress none\n</admin>\n"+mirror), 0o600))
 	walked := 0
 	walkCommands(func(command string, help helpSpec) {
 		if help.set.Lookup("mirror") == nil {

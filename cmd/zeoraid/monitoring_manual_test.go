@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestMonitoringManual(t *testing.T) {
@@ -18,7 +19,7 @@ func TestMonitoringManual(t *testing.T) {
 	e.follow(manual.Find(t, "guide/monitoring.md", "| cat"), exitClean)
 
 	examples, err := filepath.Abs("../../monitoring")
-	must(t, err)
+	testutil.Must(t, err)
 	e.replace = []string{"/usr/share/doc/zeoraid/monitoring", examples}
 	e.program("sendmail", "cat >'"+e.root+"/mail'")
 	e.program("chmod", "") // there is no /etc/msmtprc
@@ -35,8 +36,8 @@ func TestMonitoringManual(t *testing.T) {
 	e.start()
 	scrape := manual.Find(t, "guide/monitoring.md", "curl") // the tests do not require curl
 	response, err := http.Get(e.admin + regexp.MustCompile(`:8180(\S+)`).FindStringSubmatch(scrape.Text)[1])
-	must(t, err)
+	testutil.Must(t, err)
 	metrics, err := io.ReadAll(response.Body)
-	must(t, err, response.Body.Close())
+	testutil.Must(t, err, response.Body.Close())
 	scrape.Check(string(metrics))
 }

@@ -26,10 +26,10 @@ func TestManualBacksUpToABucket(t *testing.T) {
 	site := exampleSite{t, []string{"/etc/zeoraid/zeoraid.conf", d + "/zeo.conf", "/etc/zeoraid", d,
 		"https://objects.example.org", bucket.URL, "s3://backups", "s3://bucket", "= KEY", "= testkey"}}
 	writeBackupConfig(t, d, "")
-	must(t, siteWithDeletedFolder(t, "disk/Data.fs", "disk/blobs").Close())
+	testutil.Must(t, siteWithDeletedFolder(t, "disk/Data.fs", "disk/blobs").Close())
 	s, _ := serveMachine(t, d)
 
-	must(t, os.WriteFile("s3.credentials", []byte(site.local(credentials.Text)), 0o600))
+	testutil.Must(t, os.WriteFile("s3.credentials", []byte(site.local(credentials.Text)), 0o600))
 	writeBackupConfig(t, d, site.local(section.Text))
 	site.follow(create)
 	runExpecting(t, exitClean, "add backup offsite", "reload", "-admin", s.admin)

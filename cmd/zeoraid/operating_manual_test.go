@@ -46,9 +46,9 @@ func newExampleShell(t *testing.T) *exampleServer {
 	root := t.TempDir()
 	e := &exampleServer{t: t, root: root, conf: root + "/etc/zeoraid/zeoraid.conf"}
 	for _, dir := range []string{"bin", "etc/zeoraid", "srv", "mnt/disk1/zeoraid", "mnt/disk2/zeoraid"} {
-		must(t, os.MkdirAll(filepath.Join(root, dir), 0o700))
+		testutil.Must(t, os.MkdirAll(filepath.Join(root, dir), 0o700))
 	}
-	must(t, os.Symlink(executable(t), root+"/bin/zeoraid"))
+	testutil.Must(t, os.Symlink(executable(t), root+"/bin/zeoraid"))
 	e.program("journalctl", "cat '"+root+"/journal'")
 	e.program("chown", "") // there is no user zeoraid
 	return e
@@ -73,7 +73,7 @@ func newExampleServer(t *testing.T) *exampleServer {
 	for minute := range 12 {
 		commitRecords(t, c, minute+1, "editor", "/Plone/news/edit", map[storage.OID]string{exampleNews: exampleNewsRecord(fmt.Sprint(minute))})
 	}
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	return e
 }
 
@@ -105,7 +105,7 @@ func (e *exampleServer) section(name string, disk int) string {
 
 // program installs a script in the shell's PATH.
 func (e *exampleServer) program(name, commands string) {
-	must(e.t, os.WriteFile(e.root+"/bin/"+name, []byte(testutil.Script(commands)), 0o700))
+	testutil.Must(e.t, os.WriteFile(e.root+"/bin/"+name, []byte(testutil.Script(commands)), 0o700))
 }
 
 func (e *exampleServer) start() { e.server, e.end = startServer(e.t, "serve", "-config", e.conf) }
@@ -160,7 +160,7 @@ func (e *exampleServer) terminal(commands string) (status int, text string) {
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = e.root, tty, tty, tty
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	must(t, cmd.Start(), tty.Close())
+	testutil.Must(t, cmd.Start(), tty.Close())
 	interrupted := false
 	for buffer := make([]byte, 4096); ; {
 		n, err := screen.Read(buffer)
@@ -230,11 +230,11 @@ func (e *exampleServer) awaitDetails(text string) {
 func (e *exampleServer) setNews(s storage.Storage, user, description, title string) {
 	e.t.Helper()
 	old, err := storage.Load(e.t.Context(), s, exampleNews)
-	must(e.t, err)
+	testutil.Must(e.t, err)
 	_, err = storage.Update(e.t.Context(), s, storage.Meta{User: []byte(user), Description: []byte(description)}, func(txn storage.Txn) error {
 		return txn.Store(e.t.Context(), exampleNews, old.Serial, []byte(exampleNewsRecord(title)))
 	})
-	must(e.t, err, s.Close())
+	testutil.Must(e.t, err, s.Close())
 }
 
 func (e *exampleServer) publish(title string) {
@@ -253,7 +253,7 @@ func (e *exampleServer) wantNews(title string) {
 func (e *exampleServer) bypass(disk int, title string) {
 	e.t.Helper()
 	s, err := filestorage.Open(e.t.Context(), e.disk(disk)+"/Data.fs", filestorage.Options{BlobDir: e.disk(disk) + "/blobs"})
-	must(e.t, err)
+	testutil.Must(e.t, err)
 	e.setNews(s, "admin", "fix-titles.py", title)
 }
 
@@ -328,7 +328,7 @@ func TestOperatingManualAddsAndRemovesADatabase(t *testing.T) {
 	before := readText(t, e.conf)
 	e.follow(manual.Find(t, "guide/operating.md", "zeoraid add database"), exitClean)
 	shown := e.localize(manual.Find(t, "guide/operating.md", "<raidstorage shop>").Text)
-	must(t, manual.Match(shown, strings.TrimPrefix(readText(t, e.conf), before)))
+	testutil.Must(t, manual.Match(shown, strings.TrimPrefix(readText(t, e.conf), before)))
 	e.do("verify", "-mirror", "shop")
 	writeText(t, e.conf, before)
 	e.do("reload")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -60,13 +61,13 @@ func TestPackingManualRemovesOrphanedBlobs(t *testing.T) {
 	e := newExampleServer(t)
 	c := client(t, e.zeo)
 	current, err := c.LoadBefore(t.Context(), exampleLogo, storage.MaxTID)
-	must(t, err)
+	testutil.Must(t, err)
 	logo, err := storage.Update(t.Context(), c, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, exampleLogo, current.Serial, []byte(blobClassRecord), strings.NewReader("logo"))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	orphan := e.logoFile(1, 5)
-	must(t, os.WriteFile(orphan, []byte("rolled back"), 0o400))
+	testutil.Must(t, os.WriteFile(orphan, []byte("rolled back"), 0o400))
 
 	list := manual.Find(t, "reference/packs.md", "Orphaned blobs > zeoraid fs check")
 	for range 2 { // the second pack has nothing to remove
@@ -140,7 +141,7 @@ func TestPackBeyondTheRetentionWarns(t *testing.T) {
 	}
 	zeopack := func(at time.Time) {
 		t.Helper()
-		must(t, client(t, e.zeo).Pack(t.Context(), storage.PackOptions{Through: storage.TIDFromTime(at), GC: true}))
+		testutil.Must(t, client(t, e.zeo).Pack(t.Context(), storage.PackOptions{Through: storage.TIDFromTime(at), GC: true}))
 	}
 	silent := pack("-days", "6") // no retention is configured yet
 	e.edit("</raidstorage>", "pack-schedule off\npack-retention 7d\n</raidstorage>")

@@ -17,20 +17,20 @@ import (
 func commitWithMarker(t *testing.T, path, marker string, oid storage.OID) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = f.WriteString(marker)
-	must(t, err)
-	must(t, f.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, f.Close())
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	txn, err := s.Begin(t.Context(), storage.Meta{Python2: marker == "FS21", Description: []byte(marker)})
-	must(t, err)
-	must(t, txn.Store(t.Context(), oid, 0, []byte("cm\nC\n.N.")))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(t.Context(), oid, 0, []byte("cm\nC\n.N.")))
 	_, err = txn.Vote(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = txn.Finish(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 func TestPython2ReplicaGetsOnlyPython2Transactions(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // blob35 returns the file of the blob that object 2 got at minute 35.
@@ -20,7 +21,7 @@ func (d *twoDatabases) blob35(backend string) string {
 // nightlyCopy returns the flags that restore a copy of backend a without its sums, in which that blob has other contents.
 func (d *twoDatabases) nightlyCopy(contents string) []string {
 	from := d.snapshot("nightly")
-	must(d.t, os.Remove(d.file("nightly")+blobdir.SumsSuffix), os.WriteFile(d.blob35("nightly"), []byte(contents), 0o600))
+	testutil.Must(d.t, os.Remove(d.file("nightly")+blobdir.SumsSuffix), os.WriteFile(d.blob35("nightly"), []byte(contents), 0o600))
 	return from
 }
 
@@ -45,7 +46,7 @@ func TestBlobOfASourceYieldsToNoDamagedFile(t *testing.T) {
 	d := newMigratedSite(t)
 	from := d.nightlyCopy("blob 35")
 	for _, file := range []string{d.blob35("a"), d.blob35("b")} {
-		must(t, os.Chmod(file, 0o600), os.WriteFile(file, []byte("blob 35"+strings.Repeat("x", 1<<20)), 0o600))
+		testutil.Must(t, os.Chmod(file, 0o600), os.WriteFile(file, []byte("blob 35"+strings.Repeat("x", 1<<20)), 0o600))
 	}
 	if out := d.restoreSite(exitClean, "prepared", from...); strings.Contains(out, "instead") {
 		t.Errorf("a damaged file was preferred:\n%s", out)
@@ -65,7 +66,7 @@ func TestFlippedBlobOfASourceIsRefusedUntilItIsReplaced(t *testing.T) {
 		t.Fatalf("the hint names no files:\n%s", out)
 	}
 	checked, err := os.ReadFile(files[1])
-	must(t, err, os.WriteFile(files[2], checked, 0o600))
+	testutil.Must(t, err, os.WriteFile(files[2], checked, 0o600))
 	d.restoreSite(exitClean, "prepared", from...)
 	d.wantIntact("a")
 }
@@ -78,7 +79,7 @@ func TestDecayedBlobOfANamedBackendIsRefused(t *testing.T) {
 			t.Parallel()
 			d := newMigratedSite(t)
 			file := d.blob35("a")
-			must(t, os.Remove(d.file("a")+blobdir.SumsSuffix), os.Chmod(file, 0o600), os.WriteFile(file, []byte(contents), 0o600))
+			testutil.Must(t, os.Remove(d.file("a")+blobdir.SumsSuffix), os.Chmod(file, 0o600), os.WriteFile(file, []byte(contents), 0o600))
 			d.restoreSite(exitUnknown, "copy "+d.blob35("b")+" over "+file, "-from", "main/a", "-yes")
 			d.restoreSite(exitClean, "prepared", "-from", "main/a", "-yes", "-converted-blobs")
 		})

@@ -11,31 +11,32 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // newMigratedSite is newBlobSite with transactions as Python writes them, so that only the sums beside a log protect it.
 func newMigratedSite(t *testing.T) *twoDatabases {
 	d := newBlobSite(t)
-	must(t, os.Rename(d.dir+"/a", d.dir+"/old"))
+	testutil.Must(t, os.Rename(d.dir+"/a", d.dir+"/old"))
 	old, err := filestorage.Open(t.Context(), d.file("old"), filestorage.Options{BlobDir: d.blobDir("old")})
-	must(t, err)
+	testutil.Must(t, err)
 	defer old.Close()
 	for _, name := range []string{"a", "b"} {
-		must(t, os.RemoveAll(d.dir+"/"+name), os.Mkdir(d.dir+"/"+name, 0o700))
+		testutil.Must(t, os.RemoveAll(d.dir+"/"+name), os.Mkdir(d.dir+"/"+name, 0o700))
 		s, err := filestorage.Open(t.Context(), d.file(name), filestorage.Options{BlobDir: d.blobDir(name), Durability: filestorage.NoSync})
-		must(t, err)
+		testutil.Must(t, err)
 		for from, err := range old.Iterate(t.Context(), 0, storage.MaxTID) {
-			must(t, err)
+			testutil.Must(t, err)
 			_, err = storage.Update(t.Context(), s, from.Meta, func(txn storage.Txn) error {
 				for rec, err := range from.Records {
-					must(t, err, txn.Restore(t.Context(), rec))
+					testutil.Must(t, err, txn.Restore(t.Context(), rec))
 				}
 				return nil
 			})
-			must(t, err)
+			testutil.Must(t, err)
 		}
-		must(t, s.Close())
+		testutil.Must(t, s.Close())
 	}
 	return d
 }
@@ -46,7 +47,7 @@ func (d *twoDatabases) blobDir(backend string) string { return filepath.Join(d.d
 func (d *twoDatabases) rotBlob(backends ...string) {
 	for _, backend := range backends {
 		path := filepath.Join(d.blobDir(backend), blobdir.File(blobdir.Bushy, 2, minuteTID(35)))
-		must(d.t, os.Chmod(path, 0o600), os.WriteFile(path, []byte("blob 34"), 0o600))
+		testutil.Must(d.t, os.Chmod(path, 0o600), os.WriteFile(path, []byte("blob 34"), 0o600))
 	}
 }
 
@@ -54,18 +55,18 @@ func (d *twoDatabases) rotBlob(backends ...string) {
 func (d *twoDatabases) rotRecord(backends ...string) {
 	for _, backend := range backends {
 		data, err := os.ReadFile(d.file(backend))
-		must(d.t, err, os.WriteFile(d.file(backend), bytes.Replace(data, []byte("Folder"), []byte("Golder"), 1), 0o600))
+		testutil.Must(d.t, err, os.WriteFile(d.file(backend), bytes.Replace(data, []byte("Folder"), []byte("Golder"), 1), 0o600))
 	}
 }
 
 // snapshot copies backend a, and returns the flags that restore the copy.
 func (d *twoDatabases) snapshot(name string) []string {
-	must(d.t, os.CopyFS(filepath.Join(d.dir, name), os.DirFS(d.dir+"/a")))
+	testutil.Must(d.t, os.CopyFS(filepath.Join(d.dir, name), os.DirFS(d.dir+"/a")))
 	return []string{"-from", d.file(name), "-blob-dir", d.blobDir(name), "-yes"}
 }
 
 func (d *twoDatabases) emptyArchive() {
-	must(d.t, os.RemoveAll(d.archives))
+	testutil.Must(d.t, os.RemoveAll(d.archives))
 	expectOutput(d.t, exitClean, "created", "backup", "init", d.archives)
 }
 
@@ -140,7 +141,7 @@ func TestRestoreOfTheOnlyCopyKeepsItsDamageKnown(t *testing.T) {
 			from := d.snapshot("snapshot")
 			rot(d, "snapshot")
 			d.emptyArchive()
-			must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
+			testutil.Must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
 			d.restoreSite(exitRecovering, want, from...)
 			d.restoreSite(exitRecovering, want, from...)
 			d.applyRestore()
@@ -165,7 +166,7 @@ func TestRestoreReusesNoDataStagedFromAnotherSource(t *testing.T) {
 	t.Parallel()
 	d := newMigratedSite(t)
 	wrong, right := d.snapshot("wrong"), d.snapshot("right")
-	must(t, os.Remove(d.file("wrong")+blobdir.SumsSuffix))
+	testutil.Must(t, os.Remove(d.file("wrong")+blobdir.SumsSuffix))
 	d.rotBlob("wrong")
 	d.restoreSite(exitClean, "prepared", append(wrong, "-converted-blobs")...)
 	d.restoreSite(exitClean, "prepared", append(right, "-converted-blobs")...)
@@ -183,14 +184,14 @@ func TestRestoreFillsTheGapsOfAnArchiveFromABackendWithoutALog(t *testing.T) {
 		"marked": func(d *twoDatabases) { d.rotBlob("a"); archiveAgain(d, exitClean) },
 		"missing": func(d *twoDatabases) {
 			d.rotBlob("a")
-			must(d.t, os.Rename(d.archives+"/blobs", d.dir+"/gone"))
+			testutil.Must(d.t, os.Rename(d.archives+"/blobs", d.dir+"/gone"))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := newMigratedSite(t)
 			makeGap(d)
-			must(t, os.Remove(d.file("b")))
+			testutil.Must(t, os.Remove(d.file("b")))
 			preview := d.restoreSite(exitClean, "nothing was changed", "-from", "offsite")
 			if warns := strings.Contains(preview, "backup offsite lacks"); warns != (name != "marked") {
 				t.Errorf("the preview is wrong about absent blobs:\n%s", preview)
@@ -244,7 +245,7 @@ func TestDamageReachesNoDestinationThatCannotRecordIt(t *testing.T) {
 	d.snapshot("source")
 	d.rotBlob("source")
 	d.emptyArchive()
-	must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"), os.Mkdir(d.dir+"/a", 0o700), os.Mkdir(d.dir+"/b", 0o700))
+	testutil.Must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"), os.Mkdir(d.dir+"/a", 0o700), os.Mkdir(d.dir+"/b", 0o700))
 	s, stop := serveMachine(t, d.dir)
 	defer stop()
 	export := []string{"export", d.file("source"), "-blob-dir", d.blobDir("source"), "-oid", "1", "-before", minuteTID(42).String(), "-o", d.dir + "/out"}

@@ -18,11 +18,11 @@ import (
 func takeImage(t *testing.T, dirs ...string) (revert func()) {
 	image := t.TempDir()
 	for _, dir := range dirs {
-		must(t, os.CopyFS(image+dir, os.DirFS(dir)))
+		testutil.Must(t, os.CopyFS(image+dir, os.DirFS(dir)))
 	}
 	return func() {
 		for _, dir := range dirs {
-			must(t, os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(image+dir)))
+			testutil.Must(t, os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(image+dir)))
 		}
 	}
 }
@@ -49,9 +49,9 @@ func newRevertedDatabases(t *testing.T) *twoDatabases {
 
 // commitUnaware commits to reverted databases while their archives are unreachable, and then archives that.
 func (d *twoDatabases) commitUnaware(oid storage.OID) {
-	must(d.t, os.Rename(d.archives, d.archives+".away"))
+	testutil.Must(d.t, os.Rename(d.archives, d.archives+".away"))
 	d.commitBoth(oid)
-	must(d.t, os.Rename(d.archives+".away", d.archives))
+	testutil.Must(d.t, os.Rename(d.archives+".away", d.archives))
 	d.wantArchived(oid)
 }
 
@@ -153,14 +153,14 @@ func TestForcedStartOnAnImageIsADecision(t *testing.T) {
 func TestRestoreOffersTheArchiveOfAServerThatWasStartedEmpty(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
-	must(t, os.RemoveAll(d.dir))
+	testutil.Must(t, os.RemoveAll(d.dir))
 	d.install()
-	must(t, os.Rename(d.archives+"/main", d.archives+"/main.away"), os.Rename(d.archives+"/catalog", d.archives+"/catalog.away"))
+	testutil.Must(t, os.Rename(d.archives+"/main", d.archives+"/main.away"), os.Rename(d.archives+"/catalog", d.archives+"/catalog.away"))
 	s, stop := serveMachine(t, d.dir)
 	defer stop()
 	for _, mirror := range twoMirrors {
 		commitTo(t, s.zeo, mirror, 0)
-		must(t, os.Rename(d.archives+"/"+mirror+".away", d.archives+"/"+mirror))
+		testutil.Must(t, os.Rename(d.archives+"/"+mirror+".away", d.archives+"/"+mirror))
 	}
 	out := d.restoreSite(exitClean, "if the server was started empty by mistake")
 	runExpecting(t, exitClean, "restored", append(offeredIn(t, out, "foreign +backup"), "-yes")...)

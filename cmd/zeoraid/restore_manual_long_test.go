@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestManualRestoresBehindAPackAndTakesThatBack(t *testing.T) {
@@ -42,7 +43,7 @@ func TestManualReplacesALostServer(t *testing.T) {
 	s := newDamagedSite(t)
 	last := commitOne(t, s.server.zeo, 20)
 	s.stop()
-	must(t, os.RemoveAll(s.dir+"/var"), os.Mkdir(s.dir+"/var", 0o700))
+	testutil.Must(t, os.RemoveAll(s.dir+"/var"), os.Mkdir(s.dir+"/var", 0o700))
 	s.follow(manual.Find(t, "guide/restore.md", "2. Preview the replacement > zeoraid restore"))
 	s.follow(manual.Find(t, "guide/restore.md", "3. Download the database > zeoraid restore"))
 	s.start()
@@ -57,7 +58,7 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 	t.Parallel()
 	s := newDamagedSite(t)
 	s.stop()
-	must(t, os.Rename(s.dir+"/var", s.dir+"/old"), os.MkdirAll(s.dir+"/var/first", 0o700), os.Mkdir(s.dir+"/var/second", 0o700))
+	testutil.Must(t, os.Rename(s.dir+"/var", s.dir+"/old"), os.MkdirAll(s.dir+"/var/first", 0o700), os.Mkdir(s.dir+"/var/second", 0o700))
 	s.start()
 	awaitArchived(t, s.server.admin, commitOne(t, s.server.zeo, 20))
 	s.wantFolder(false)
@@ -66,7 +67,7 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 		t.Errorf("the log does not record the restore:\n%s", log)
 	}
 
-	must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
+	testutil.Must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
 	s.start()
 	if err := tryCommit(t, s.server.zeo, 20); err == nil {
 		t.Error("the replaced server accepts a commit")

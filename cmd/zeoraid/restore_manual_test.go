@@ -77,11 +77,11 @@ func newDamagedSite(t *testing.T) *damagedSite {
 	conf := "<zeo>\naddress " + dir + "/zeo\n</zeo>\n<admin>\naddress " + dir + "/control\n</admin>\n<raidstorage 1>\nstate-dir /var/lib/zeoraid/state\n"
 	for _, name := range []string{"first", "second"} {
 		conf += fmt.Sprintf("<filestorage %s>\npath /var/lib/zeoraid/%[1]s/Data.fs\nblob-dir /var/lib/zeoraid/%[1]s/blobs\n</filestorage>\n", name)
-		must(t, os.MkdirAll(dir+"/var/"+name, 0o700))
+		testutil.Must(t, os.MkdirAll(dir+"/var/"+name, 0o700))
 	}
 	section := manual.Find(t, "setups/containers.md", "<backup offsite>").Text
 	conf += strings.Replace(section, "</", shortClaim+"\n</", 1) + "</raidstorage>\n"
-	must(t, os.Mkdir(dir+"/etc", 0o700), os.MkdirAll(dir+"/mnt/site", 0o700), os.WriteFile(dir+"/etc/zeoraid.conf", []byte(s.local(conf)), 0o600),
+	testutil.Must(t, os.Mkdir(dir+"/etc", 0o700), os.MkdirAll(dir+"/mnt/site", 0o700), os.WriteFile(dir+"/etc/zeoraid.conf", []byte(s.local(conf)), 0o600),
 		siteWithDeletedFolder(t, dir+"/var/first/Data.fs", dir+"/var/first/blobs").Close())
 	s.do("backup", "init", "offsite")
 	s.start()
@@ -89,7 +89,7 @@ func newDamagedSite(t *testing.T) *damagedSite {
 	awaitCommitAfter(t, s.server.zeo, minuteTID(50)) // a new mirror rewrites the root object
 	var err error
 	s.last, err = client(t, s.server.zeo).LastTID(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	s.exampleSite = s.with("040c5ed2a1b2c3d4", s.last.String())
 	awaitArchived(t, s.server.admin, s.last)
 	return s

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // packAndRot packs the site, and damages a record and a blob that backend a has then only in its old files.
@@ -22,8 +23,8 @@ func (d *twoDatabases) packAndRot() {
 	d.emptyArchive()
 	log, blob := d.file("a")+".old", filepath.Join(d.blobDir("a")+".old", blobdir.File(blobdir.Bushy, 2, minuteTID(35)))
 	data, err := os.ReadFile(log)
-	must(d.t, err, os.WriteFile(log, bytes.Replace(data, []byte("Folder"), []byte("Golder"), 1), 0o600))
-	must(d.t, os.Chmod(blob, 0o600), os.Truncate(blob, 3))
+	testutil.Must(d.t, err, os.WriteFile(log, bytes.Replace(data, []byte("Folder"), []byte("Golder"), 1), 0o600))
+	testutil.Must(d.t, os.Chmod(blob, 0o600), os.Truncate(blob, 3))
 }
 
 func TestWayBackAfterAPackSpreadsNoDamage(t *testing.T) {
@@ -46,7 +47,7 @@ func TestRestoreOfTheOldFilesSpreadsNoDamage(t *testing.T) {
 // otherBlobs returns the flags that restore a copy of backend a in which one blob differs on purpose.
 func (d *twoDatabases) otherBlobs() []string {
 	from := d.snapshot("other")
-	must(d.t, os.Remove(d.file("other")+blobdir.SumsSuffix))
+	testutil.Must(d.t, os.Remove(d.file("other")+blobdir.SumsSuffix))
 	d.rotBlob("other")
 	return append(from, "-converted-blobs")
 }
@@ -65,7 +66,7 @@ func TestSavedHistoryWithReplacedBlobsIsAvoided(t *testing.T) {
 	if out := d.restoreSite(exitClean, "restores", "-from", d.file("a")+".tr0"); strings.Contains(out, warning) {
 		t.Errorf("a history with its own blobs has the warning:\n%s", out)
 	}
-	must(t, os.Remove(d.file("a")+".tr0"))
+	testutil.Must(t, os.Remove(d.file("a")+".tr0"))
 	d.restoreSite(exitClean, "restores  backup", "-at", minuteTID(50).String(), "-yes")
 	d.wantIntact("a")
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // A stopped server cannot object, so only the plan can keep a staging copy from taking its archive.
@@ -13,7 +15,7 @@ func TestRestoreNamesTheServerThatItDisplaces(t *testing.T) {
 	t.Parallel()
 	production := newTwoDatabases(t)
 	host, err := os.Hostname()
-	must(t, err)
+	testutil.Must(t, err)
 	const takesOver = "takes over"
 	wantNone(t, production.restoreSite(exitClean, "restores  backup", "-mirror", "main", "-from", "main/offsite"), takesOver)
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -47,11 +48,11 @@ func siteWithRemovedItem(t *testing.T, archives string) (d *twoDatabases, at str
 // writeDueBase writes the base that a server would write a day after a pack.
 func writeDueBase(t *testing.T, store archive.Store, path string) {
 	a, err := archive.Open(t.Context(), store, archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	owner, errOwner := a.Ownership(t.Context())
 	source, errSource := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: true})
 	archiver, err := archive.NewArchiver(store, archive.Config{Interval: 10 * time.Millisecond, Retention: time.Millisecond, NoExpire: true})
-	must(t, errOwner, errSource, err)
+	testutil.Must(t, errOwner, errSource, err)
 	defer source.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -67,7 +68,7 @@ func writeDueBase(t *testing.T, store archive.Store, path string) {
 func hasMovedItem(t *testing.T, path string) bool {
 	t.Helper()
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: true})
-	must(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	_, err = s.LoadBefore(t.Context(), movedItem, storage.MaxTID)
 	return err == nil

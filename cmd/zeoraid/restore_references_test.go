@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -20,12 +21,12 @@ func refer(t *testing.T, s storage.Storage, from storage.OID, database string, t
 	record := "cm\nC\n.](U\x01nU" + string(byte(len(database))) + database + "C\x08" + string(raw[:]) + "\x86eQ."
 	old, _ := s.LoadBefore(ctx, from, storage.MaxTID)
 	txn, err := s.Begin(ctx, storage.Meta{})
-	must(t, err)
-	must(t, txn.Store(ctx, from, old.Serial, []byte(record)))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(ctx, from, old.Serial, []byte(record)))
 	_, err = txn.Vote(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	tid, err := txn.Finish(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	return tid
 }
 
@@ -74,7 +75,7 @@ func TestWayBackReturnsNoReferenceToALostObject(t *testing.T) {
 	refer(t, p.clients[0], 0, "2", 5)
 	p.stop()
 	thaw()
-	must(t, os.Truncate(p.file("2a"), 0), os.Truncate(p.file("2b"), 0))
+	testutil.Must(t, os.Truncate(p.file("2a"), 0), os.Truncate(p.file("2b"), 0))
 	p.restoreSite(exitUnknown, "-mirror 2 -mirror 1\n", "-mirror", "2", "-yes")
 	back := wayBack(t, p.restoreSite(exitClean, "also omits", "-yes"))
 	serveMachine(t, p.dir)
@@ -90,7 +91,7 @@ func TestMissingHistoryOfOneDatabaseLeadsToNoWrongObject(t *testing.T) {
 	commitTo(t, s.zeo, "catalog", 5)
 	main := openMirrorClient(t, s.zeo, "main")
 	refer(t, main, 6, "catalog", 5)
-	must(t, main.Close())
+	testutil.Must(t, main.Close())
 	stop()
 	revert()
 	d.commitUnaware(5)
@@ -104,17 +105,17 @@ func TestRestoreReportsAReferenceThatFollowedItsPreview(t *testing.T) {
 	t.Parallel()
 	p := newServedPair(t, "")
 	cfg, err := config.Load(p.dir+"/zeo.conf", config.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	plan := &restore.Plan{Request: restore.Request{Config: cfg, Only: []string{"2"}}}
 	defer plan.Close()
 	plan.At.TID = p.clients[1:].set(t, 0, "good")[0]
 	p.clients[1:].set(t, 5, "image")
-	must(t, plan.Make(t.Context()))
+	testutil.Must(t, plan.Make(t.Context()))
 	refer(t, p.clients[0], 0, "2", 5)
 	d, err := plan.Run(t.Context(), transfer.Job{}, func(string) {})
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = plan.Await(t.Context(), d)
-	if must(t, err, plan.CheckLateCommits(t.Context())); plan.Dangling == "" {
+	if testutil.Must(t, err, plan.CheckLateCommits(t.Context())); plan.Dangling == "" {
 		t.Error("the restore counts as a success")
 	}
 }
@@ -123,17 +124,17 @@ func TestCommitsThatARestoreKeepsNeedNoWayBack(t *testing.T) {
 	t.Parallel()
 	p := newServedPair(t, "")
 	cfg, err := config.Load(p.dir+"/zeo.conf", config.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	empty, err := raidstorage.OpenFileRegister(p.dir + "/empty") // its lock keeps the server from recreating the record
-	must(t, err, os.Rename(p.dir+"/2-state", p.dir+"/gone"), os.Rename(p.dir+"/empty", p.dir+"/2-state"))
+	testutil.Must(t, err, os.Rename(p.dir+"/2-state", p.dir+"/gone"), os.Rename(p.dir+"/empty", p.dir+"/2-state"))
 	plan := &restore.Plan{Request: restore.Request{Config: cfg}}
 	defer plan.Close()
-	must(t, plan.Make(t.Context()), empty.Close())
+	testutil.Must(t, plan.Make(t.Context()), empty.Close())
 	p.clients[1:].set(t, 0, "order")
 	d, err := plan.Run(t.Context(), transfer.Job{}, func(string) {})
-	must(t, err)
+	testutil.Must(t, err)
 	d, err = plan.Await(t.Context(), d)
-	if must(t, err); d.Choice("2") == nil || d.WayBackTID() != 0 {
+	if testutil.Must(t, err); d.Choice("2") == nil || d.WayBackTID() != 0 {
 		t.Errorf("want a restore of mirror 2 without a way back, which could only discard later commits: %+v", d)
 	}
 	wantRoots(t, p.zeo, "first", "order")

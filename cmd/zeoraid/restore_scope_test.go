@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -51,8 +52,8 @@ func newServedPair(t *testing.T, sections string) *servedPair {
 // freezeArchive makes the archive of a mirror unreachable until thaw is called.
 func (p *servedPair) freezeArchive(mirror string) (thaw func()) {
 	t, dir := p.twoDatabases.t, p.archives+"/"+mirror
-	must(t, os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o600))
-	return func() { must(t, os.Remove(dir), os.Rename(dir+".away", dir)) }
+	testutil.Must(t, os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o600))
+	return func() { testutil.Must(t, os.Remove(dir), os.Rename(dir+".away", dir)) }
 }
 
 // lose destroys the files of a mirror, and has the server notice that.
@@ -60,7 +61,7 @@ func (p *servedPair) lose(mirror string) {
 	t := p.twoDatabases.t
 	awaitCondition(t, "the failure of mirror "+mirror, func() bool {
 		for _, backend := range []string{"a", "b"} { // each time, because a late write or a resync may fill one again
-			must(t, os.Truncate(p.file(mirror+backend), 0))
+			testutil.Must(t, os.Truncate(p.file(mirror+backend), 0))
 		}
 		_, out, _ := runCommand(t, "status", "-admin", p.admin)
 		_, details, _ := runCommand(t, "details", "-mirror", mirror, "-admin", p.admin)
@@ -100,7 +101,7 @@ const thirdMirror = "<raidstorage 3>\n<filestorage a>\npath $DIR/3.fs\n</filesto
 func (p *servedPair) dialThird() pairClient {
 	t := p.twoDatabases.t
 	c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{p.zeo}, Storage: "3"})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { c.Close() })
 	return pairClient{c}
 }
@@ -175,7 +176,7 @@ func TestWayBackChangesOnlyTheDatabaseThatWasCut(t *testing.T) {
 	third.set(t, 0, "latest")
 	p.stop()
 	thaw()
-	must(t, os.Truncate(p.file("1a"), 0), os.Truncate(p.file("1b"), 0))
+	testutil.Must(t, os.Truncate(p.file("1a"), 0), os.Truncate(p.file("1b"), 0))
 	back := wayBack(t, p.restoreSite(exitClean, "also omits", "-yes"))
 	p.server, p.stop = serveMachine(t, p.dir)
 	order := p.dialThird().set(t, 9, "order")[0]
@@ -194,12 +195,12 @@ func TestRestoreRecognizesItsOwnServer(t *testing.T) {
 	at := p.clients[1:].set(t, 0, "alone")[0]
 	awaitPair(t, p.archives, [2]storage.TID{1: at})
 	p.lose("2")
-	must(t, os.Rename(p.dir+"/2-state", p.dir+"/gone"))
+	testutil.Must(t, os.Rename(p.dir+"/2-state", p.dir+"/gone"))
 	p.restoreSite(exitClean, "restored;", "-yes")
 
 	// The mirror has a new id, and adopts the archive after the next restore has decided to ask its owner.
 	a, err := archive.Open(t.Context(), archive.Dir(p.archives+"/2"), archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	awaitAdoption := func(string) {
 		awaitCondition(t, "the adoption", func() bool {
 			owner, err := a.Ownership(t.Context())
@@ -207,14 +208,14 @@ func TestRestoreRecognizesItsOwnServer(t *testing.T) {
 		})
 	}
 	cfg, err := config.Load(p.dir+"/zeo.conf", config.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	plan := &restore.Plan{Request: restore.Request{Config: cfg, From: []string{"2/a"}, Only: []string{"2"}}}
 	defer plan.Close()
-	must(t, plan.Make(t.Context()))
+	testutil.Must(t, plan.Make(t.Context()))
 	d, err := plan.Run(t.Context(), transfer.Job{}, awaitAdoption)
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = plan.Await(t.Context(), d)
-	must(t, err)
+	testutil.Must(t, err)
 	p.restart()
 	wantRoots(t, p.zeo, "first", "alone")
 }
@@ -307,7 +308,7 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	addKey(t, s.conf, "<raidstorage 1>", "<backup main>\nurl "+archives+"/1\n"+shortClaim+"\n</backup>")
 	text, err := os.ReadFile(s.conf)
 	own := strings.NewReplacer("$(ZEO)", s.ports["one zeo"], "$(ADMIN)", s.ports["one admin"], "$(STATE)", s.stateDir("one")).Replace(string(text))
-	must(t, err, os.WriteFile(s.dir+"/one.conf", []byte(own), 0o600))
+	testutil.Must(t, err, os.WriteFile(s.dir+"/one.conf", []byte(own), 0o600))
 	restore := []string{"restore", "-config", s.dir + "/one.conf", "-host", "one", "-yes"}
 	awaitTermOf := func(host string) {
 		awaitCondition(t, "a term of host "+host, func() bool {
@@ -328,7 +329,7 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	first := p.set(t, 0, "first")
 	awaitPair(t, archives, [2]storage.TID{first[0]})
 	p[1:].set(t, 0, "order")
-	must(t, os.Truncate(s.dir+"/one/Data.fs", 0), os.Truncate(s.dir+"/two/Data.fs", 0))
+	testutil.Must(t, os.Truncate(s.dir+"/one/Data.fs", 0), os.Truncate(s.dir+"/two/Data.fs", 0))
 	s.awaitStatus("one", "mirror 1 is failed")
 	election.On(failEveryCall) // a renewal would reacquire a lock that was merely freed
 	awaitTermOf("two")
@@ -355,7 +356,7 @@ func TestRestoreSparesAServedDatabaseAfterBackendsWereLostInTurn(t *testing.T) {
 	p.freezeArchive("2")
 	runExpecting(t, exitClean, "", "disable", "a", "-mirror", "1", "-admin", p.admin)
 	p.clients[1:].set(t, 9, "order")
-	must(t, os.Remove(p.file("1a")), os.Rename(p.file("1b"), p.dir+"/gone"))
+	testutil.Must(t, os.Remove(p.file("1a")), os.Rename(p.file("1b"), p.dir+"/gone"))
 	awaitCondition(t, "the loss of the last backend", func() bool {
 		_, out, _ := runCommand(t, "details", "-mirror", "1", "-admin", p.admin)
 		return strings.Contains(out, "no better copy")
@@ -366,13 +367,13 @@ func TestRestoreSparesAServedDatabaseAfterBackendsWereLostInTurn(t *testing.T) {
 // beginOrder votes a transaction. It can finish only if its connection lasts, and its storage stays open.
 func beginOrder(t *testing.T, s storage.Storage) (finish func()) {
 	txn, err := s.Begin(t.Context(), storage.Meta{})
-	must(t, err)
-	must(t, txn.Store(t.Context(), 9, 0, []byte(storagetest.Pickled("order"))))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(t.Context(), 9, 0, []byte(storagetest.Pickled("order"))))
 	_, err = txn.Vote(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	return func() {
 		_, err := txn.Finish(t.Context())
-		must(t, err)
+		testutil.Must(t, err)
 	}
 }
 
@@ -383,9 +384,9 @@ func TestRestoreInterruptsNoOtherStorage(t *testing.T) {
 	awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 0, "alone")[0]})
 	finish, finishPlain := beginOrder(t, p.clients[1]), beginOrder(t, p.dialThird()[0])
 	p.lose("1")
-	must(t, os.Rename(p.dir+"/1-state", p.dir+"/gone"), os.Rename(p.dir+"/plain.fs", p.dir+"/moved.fs"))
+	testutil.Must(t, os.Rename(p.dir+"/1-state", p.dir+"/gone"), os.Rename(p.dir+"/plain.fs", p.dir+"/moved.fs"))
 	p.restoreSite(exitClean, "restored;", "-yes")
-	must(t, os.Rename(p.dir+"/moved.fs", p.dir+"/plain.fs"))
+	testutil.Must(t, os.Rename(p.dir+"/moved.fs", p.dir+"/plain.fs"))
 	finish()
 	finishPlain()
 	wantRoots(t, p.zeo, "alone", "first")
@@ -394,7 +395,7 @@ func TestRestoreInterruptsNoOtherStorage(t *testing.T) {
 	clients := dialPair(t, p.zeo)
 	last := clients.set(t, 0, "later")
 	awaitPair(t, p.archives, last)
-	must(t, clients[1].Pack(t.Context(), storage.PackOptions{Through: last[1], GC: true}))
+	testutil.Must(t, clients[1].Pack(t.Context(), storage.PackOptions{Through: last[1], GC: true}))
 }
 
 func TestFailedRestoreLeavesTheOtherDatabaseServed(t *testing.T) {
@@ -403,10 +404,10 @@ func TestFailedRestoreLeavesTheOtherDatabaseServed(t *testing.T) {
 	at := p.clients[:1].set(t, 0, "good")[0].String()
 	p.clients[:1].set(t, 0, "bad")
 	lock := p.file("1a") + ".lock"
-	must(t, os.Remove(lock), os.Mkdir(lock, 0o700))
+	testutil.Must(t, os.Remove(lock), os.Mkdir(lock, 0o700))
 	p.restoreSite(exitUnknown, "the restore is begun", "-mirror", "1", "-at", at, "-yes")
 	p.clients[1:].set(t, 0, "still served")
-	must(t, os.Remove(lock))
+	testutil.Must(t, os.Remove(lock))
 	p.restoreSite(exitClean, "restored;", "-yes")
 	wantRoots(t, p.zeo, "good", "still served")
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // A copy of a site has kept a blob-dir of the running original (rule K10).
@@ -19,7 +20,7 @@ func TestRestoreIsRefusedWhileAnotherServerHasItsBlobDirectory(t *testing.T) {
 		path := t.TempDir() + "/Data.fs"
 		writeText(t, path, readText(t, d.file(backend)))
 		original, err := filestorage.Open(t.Context(), path, filestorage.Options{BlobDir: d.dir + "/" + backend + "/blobs"})
-		must(t, err)
+		testutil.Must(t, err)
 		at := []string{"-at", minuteTID(35).String()}
 		const refusal = "another storage has the blob directory"
 		d.restoreSite(exitUnknown, refusal, at...)
@@ -28,7 +29,7 @@ func TestRestoreIsRefusedWhileAnotherServerHasItsBlobDirectory(t *testing.T) {
 		if _, err := os.Stat(d.dir + "/state/decision.json"); err == nil {
 			t.Error("the refused restore has left a decision")
 		}
-		must(t, original.Close())
+		testutil.Must(t, original.Close())
 		d.restoreSite(exitClean, "restores  backend", at...) // its own server is no obstacle
 		stop()
 	}
@@ -38,10 +39,10 @@ func TestHintSeparatesACopyMadeWithHardLinks(t *testing.T) {
 	t.Parallel()
 	d, staging := newBlobSite(t), t.TempDir()
 	writeText(t, staging+"/Data.fs", readText(t, d.file("a")))
-	must(t, exec.Command("cp", "-al", d.dir+"/a/blobs", staging).Run())
+	testutil.Must(t, exec.Command("cp", "-al", d.dir+"/a/blobs", staging).Run())
 	openCopy := func() *filestorage.Storage {
 		s, err := filestorage.Open(t.Context(), staging+"/Data.fs", filestorage.Options{BlobDir: staging + "/blobs"})
-		must(t, err)
+		testutil.Must(t, err)
 		return s
 	}
 	copied := openCopy()
@@ -51,7 +52,7 @@ func TestHintSeparatesACopyMadeWithHardLinks(t *testing.T) {
 	command, _, _ := strings.Cut(hint, "\n")
 	separate := exec.Command("sh", "-c", command)
 	separate.Dir = staging + "/blobs"
-	must(t, copied.Close(), separate.Run())
+	testutil.Must(t, copied.Close(), separate.Run())
 
 	copied = openCopy()
 	defer copied.Close()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,7 +32,7 @@ func (d *twoDatabases) commitBoth(oid raidstorage.OID) (last storage.TID) {
 		commitTo(d.t, s.zeo, mirror, oid)
 		c := openMirrorClient(d.t, s.zeo, mirror)
 		tid, err := c.LastTID(d.t.Context())
-		must(d.t, err, c.Close())
+		testutil.Must(d.t, err, c.Close())
 		last = max(last, tid)
 	}
 	return last
@@ -49,9 +50,9 @@ func wayBack(t *testing.T, out string) []string {
 // damageMain changes the last record of the mirror main in a file.
 func damageMain(t *testing.T, path string) {
 	data, err := os.ReadFile(path)
-	must(t, err)
+	testutil.Must(t, err)
 	copy(data[bytes.LastIndex(data, []byte("Vmain")):], "VXX")
-	must(t, os.WriteFile(path, data, 0o600))
+	testutil.Must(t, os.WriteFile(path, data, 0o600))
 }
 
 func TestRestoreAvoidsDamagedSources(t *testing.T) {
@@ -62,7 +63,7 @@ func TestRestoreAvoidsDamagedSources(t *testing.T) {
 		d.commitBoth(3)
 		for _, backend := range damaged {
 			data, err := os.ReadFile(d.file(backend))
-			must(t, err, os.WriteFile(d.file(backend), bytes.Replace(data, []byte("Vmain"), []byte("VXXin"), 3), 0o600))
+			testutil.Must(t, err, os.WriteFile(d.file(backend), bytes.Replace(data, []byte("Vmain"), []byte("VXXin"), 3), 0o600))
 		}
 		d.restoreSite(exitClean, "trying "+intact, "-at", at, "-yes")
 		d.wantServed()
@@ -98,14 +99,14 @@ func TestWayBackKeepsWhatAConsistentPointOmitted(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
 	archive := d.archives + "/main"
-	must(t, os.CopyFS(archive+".old", os.DirFS(archive)))
+	testutil.Must(t, os.CopyFS(archive+".old", os.DirFS(archive)))
 	s, stop := serveMachine(t, d.dir)
 	shared := pairClient{openMirrorClient(t, s.zeo, "catalog"), openMirrorClient(t, s.zeo, "main")}
 	shared.set(t, 2, "shared")
-	must(t, shared[0].Close(), shared[1].Close())
+	testutil.Must(t, shared[0].Close(), shared[1].Close())
 	stop()
 	d.commitBoth(3)
-	must(t, os.RemoveAll(archive), os.Rename(archive+".old", archive))
+	testutil.Must(t, os.RemoveAll(archive), os.Rename(archive+".old", archive))
 	d.empty("main/a")
 	d.empty("main/b")
 	d.restoreSite(exitClean, "which no source reaches")
@@ -122,9 +123,9 @@ func TestWayBackWhenOneDatabaseIsDatedInTheFuture(t *testing.T) {
 	d := newTwoDatabases(t)
 	at := d.commitBoth(2).String()
 	store, err := raidstorage.OpenFileRegister(d.dir + "/main-state")
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = store.Reserve(t.Context(), raidstorage.Marks{TID: storage.TIDFromTime(time.Now().AddDate(1, 0, 0))}, raidstorage.Marks{})
-	must(t, err, store.Close())
+	testutil.Must(t, err, store.Close())
 	d.commitBoth(3)
 	back := wayBack(t, d.restoreSite(exitClean, "like those of mirror main", "-at", at, "-yes"))
 	d.commitBoth(4)
@@ -147,10 +148,10 @@ func TestSavedHistoryIsNotChosenForATimeAfterItWasSetAside(t *testing.T) {
 	t.Parallel()
 	d := &twoDatabases{t: t, dir: t.TempDir()}
 	file := d.dir + "/Data.fs"
-	must(t, siteWithDeletedFolder(t, file+".tr0", file+".tr0.blobs").Close())
+	testutil.Must(t, siteWithDeletedFolder(t, file+".tr0", file+".tr0.blobs").Close())
 	info, err := os.Stat(file + ".tr0")
-	must(t, err)
-	must(t, savedlog.WriteNote(file+".tr0", savedlog.Note{Size: info.Size()}),
+	testutil.Must(t, err)
+	testutil.Must(t, savedlog.WriteNote(file+".tr0", savedlog.Note{Size: info.Size()}),
 		os.Chtimes(file+".tr0.note", time.Time{}, time.Now().Add(-48*time.Hour)),
 		os.WriteFile(d.dir+"/zeo.conf", []byte("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage a>\npath "+file+"\n</filestorage>\n</raidstorage>\n"), 0o600))
 	d.restoreSite(exitClean, "restores  saved history", "-at", "3 days ago")

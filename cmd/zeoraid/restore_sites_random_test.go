@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -125,7 +126,7 @@ func (h *sitesHistory) preview(path string, flags []string) (o sitesOutcome) {
 		}
 	}
 	for line := range strings.Lines(out) {
-		must(h.t, json.Unmarshal([]byte(line), &result))
+		testutil.Must(h.t, json.Unmarshal([]byte(line), &result))
 	}
 	for i, m := range result.Mirrors {
 		if o.ends[i] = storage.MaxTID; m.Chosen != nil && result.Failure.Text == "" {

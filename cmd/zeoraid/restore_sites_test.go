@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/internal/multidb/sites"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -56,9 +57,9 @@ func (s *sharedServer) configure(file, mirrors, declared string) string {
 	for name := range strings.FieldsSeq(mirrors) {
 		text += fmt.Sprintf("<raidstorage %s>\nstate-dir %s/%[1]s-state\n%[3]s\n<filestorage a>\npath %s\n</filestorage>\n</raidstorage>\n",
 			name, s.dir, restoringSection(s.archives+"/"+name, shortClaim), s.file(name))
-		must(s.t, os.MkdirAll(s.dir+"/"+name, 0o700))
+		testutil.Must(s.t, os.MkdirAll(s.dir+"/"+name, 0o700))
 	}
-	must(s.t, os.WriteFile(s.dir+"/"+file, []byte(text), 0o600))
+	testutil.Must(s.t, os.WriteFile(s.dir+"/"+file, []byte(text), 0o600))
 	return s.dir + "/" + file
 }
 
@@ -82,9 +83,9 @@ func (s *sharedServer) awaitBackups() {
 			continue
 		}
 		last, err := c[0].LastTID(s.t.Context())
-		must(s.t, err)
+		testutil.Must(s.t, err)
 		a, err := archive.Open(s.t.Context(), archive.Dir(s.archives+"/"+name), archive.Options{})
-		must(s.t, err)
+		testutil.Must(s.t, err)
 		awaitCondition(s.t, "the backup", func() bool {
 			p, err := a.Resolve(s.t.Context(), archive.Target{})
 			return err == nil && p.TID >= last
@@ -97,7 +98,7 @@ func (s *sharedServer) freeze(mirror string) {
 	s.awaitBackups()
 	s.frozen = mirror
 	dir := s.archives + "/" + mirror
-	must(s.t, os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o600))
+	testutil.Must(s.t, os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o600))
 }
 
 // shutDown stops the server, and makes all archives reachable.
@@ -108,13 +109,13 @@ func (s *sharedServer) shutDown() {
 	}
 	s.stop()
 	if dir := s.archives + "/" + s.frozen; s.frozen != "" {
-		must(s.t, os.Remove(dir), os.Rename(dir+".away", dir))
+		testutil.Must(s.t, os.Remove(dir), os.Rename(dir+".away", dir))
 	}
 }
 
 // lose destroys the file of a mirror, and the note of where it has ended.
 func (s *sharedServer) lose(mirror string) {
-	must(s.t, os.Truncate(s.file(mirror), 0), decision.Dir(s.dir+"/"+mirror+"-state").SetHalt(nil))
+	testutil.Must(s.t, os.Truncate(s.file(mirror), 0), decision.Dir(s.dir+"/"+mirror+"-state").SetHalt(nil))
 }
 
 func wantNone(t *testing.T, out, pattern string) {
@@ -198,7 +199,7 @@ func TestRestoreIfMissingFindsAPointBesideASurvivingSite(t *testing.T) {
 	s.both("1", "2").set(t, 0, "half")
 	s.shutDown()
 	for _, name := range []string{"1", "2"} {
-		must(t, os.RemoveAll(s.dir+"/"+name), os.RemoveAll(s.dir+"/"+name+"-state"), os.Mkdir(s.dir+"/"+name, 0o700))
+		testutil.Must(t, os.RemoveAll(s.dir+"/"+name), os.RemoveAll(s.dir+"/"+name+"-state"), os.Mkdir(s.dir+"/"+name, 0o700))
 	}
 	s.start()
 	wantRoots(t, s.server.zeo, "first", "first")

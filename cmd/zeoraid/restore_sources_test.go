@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,11 +22,11 @@ func newBlobSite(t *testing.T) *twoDatabases {
 	d := &twoDatabases{t: t, dir: t.TempDir(), archives: t.TempDir()}
 	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\nstate-dir " + d.dir + "/state\n<backup offsite>\nurl " + d.archives + "\n" + shortClaim + "\n</backup>\n"
 	for _, name := range []string{"a", "b"} {
-		must(t, os.Mkdir(d.dir+"/"+name, 0o700))
-		must(t, siteWithDeletedFolder(t, d.file(name), d.dir+"/"+name+"/blobs").Close())
+		testutil.Must(t, os.Mkdir(d.dir+"/"+name, 0o700))
+		testutil.Must(t, siteWithDeletedFolder(t, d.file(name), d.dir+"/"+name+"/blobs").Close())
 		text += "<filestorage " + name + ">\npath " + d.file(name) + "\nblob-dir " + d.dir + "/" + name + "/blobs\n</filestorage>\n"
 	}
-	must(t, os.WriteFile(d.dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
+	testutil.Must(t, os.WriteFile(d.dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
 	expectOutput(t, exitClean, "created", "backup", "init", d.archives)
 	expectOutput(t, exitClean, "copied", "copy", d.file("a"), d.archives, "-blob-dir", d.dir+"/a/blobs")
 	return d
@@ -34,7 +35,7 @@ func newBlobSite(t *testing.T) *twoDatabases {
 // loseBlob removes the blob that object 2 got at a minute.
 func (d *twoDatabases) loseBlob(minute int, dirs ...string) {
 	for _, dir := range dirs {
-		must(d.t, os.Remove(filepath.Join(d.dir, dir, blobdir.File(blobdir.Bushy, 2, minuteTID(minute)))))
+		testutil.Must(d.t, os.Remove(filepath.Join(d.dir, dir, blobdir.File(blobdir.Bushy, 2, minuteTID(minute)))))
 	}
 }
 
@@ -45,7 +46,7 @@ func (d *twoDatabases) wantBlob(want string, minute int) {
 	c := openMirrorClient(d.t, s.zeo, "main")
 	defer c.Close()
 	blob, err := c.OpenBlob(d.t.Context(), 2, minuteTID(minute))
-	must(d.t, err)
+	testutil.Must(d.t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); string(got) != want || err != nil {
 		d.t.Errorf("the blob is %q (%v), want %q", got, err, want)
@@ -59,7 +60,7 @@ func TestRestoreTakesMissingBlobsFromOtherSources(t *testing.T) {
 	for name, from := range map[string]func(*twoDatabases) []string{
 		"backend": func(*twoDatabases) []string { return nil },
 		"copied file": func(d *twoDatabases) []string {
-			must(d.t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/a")))
+			testutil.Must(d.t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/a")))
 			d.restoreSite(exitUnknown, "specify it with -blob-dir", "-from", d.file("copy"))
 			return []string{"-from", d.file("copy"), "-blob-dir", d.dir + "/copy/blobs"}
 		},
@@ -84,7 +85,7 @@ func TestRestoreNoticesBlobsThatAServedMirrorLacks(t *testing.T) {
 	runExpecting(t, exitClean, "", "recover", "b", "-wait", "-admin", s.admin)
 	d.loseBlob(0, "a/blobs", "b/blobs") // an old revision
 	d.restoreSite(exitClean, "nothing to restore")
-	must(t, os.RemoveAll(d.dir+"/a/blobs/0x00"), os.RemoveAll(d.dir+"/b/blobs/0x00"))
+	testutil.Must(t, os.RemoveAll(d.dir+"/a/blobs/0x00"), os.RemoveAll(d.dir+"/b/blobs/0x00"))
 	_, command, _ := strings.Cut(d.restoreSite(exitRecovering, "blobs are missing", "-yes"), "run: zeoraid ")
 	command, _, _ = strings.Cut(command, "\n")
 	runExpecting(t, exitClean, "restored from backup", append(strings.Fields(command), "-admin", s.admin)...)
@@ -92,7 +93,7 @@ func TestRestoreNoticesBlobsThatAServedMirrorLacks(t *testing.T) {
 
 	// The repair also succeeds without a second backend to compare with.
 	runExpecting(t, exitClean, "", "disable", "b", "-admin", s.admin)
-	must(t, os.RemoveAll(d.dir+"/a/blobs/0x00"))
+	testutil.Must(t, os.RemoveAll(d.dir+"/a/blobs/0x00"))
 	runExpecting(t, exitClean, "restored from backup", append(strings.Fields(command), "-admin", s.admin)...)
 	stop()
 	d.wantBlob("blob 35", 35)
@@ -101,7 +102,7 @@ func TestRestoreNoticesBlobsThatAServedMirrorLacks(t *testing.T) {
 func TestRestoreGivesUpNoCommitForAStateWithoutItsBlobs(t *testing.T) {
 	t.Parallel()
 	d := newBlobSite(t)
-	must(t, os.RemoveAll(d.archives))
+	testutil.Must(t, os.RemoveAll(d.archives))
 	expectOutput(t, exitClean, "created", "backup", "init", d.archives)
 	at := []string{"-at", minuteTID(35).String(), "-yes"}
 	d.loseBlob(35, "a/blobs", "b/blobs")
@@ -116,7 +117,7 @@ func TestRestoreGivesUpNoCommitForAStateWithoutItsBlobs(t *testing.T) {
 func TestLostBlobOfAnOldRevisionBlocksNoRestore(t *testing.T) {
 	t.Parallel()
 	d := newBlobSite(t)
-	must(t, os.RemoveAll(d.archives))
+	testutil.Must(t, os.RemoveAll(d.archives))
 	expectOutput(t, exitClean, "created", "backup", "init", d.archives)
 	d.loseBlob(0, "a/blobs", "b/blobs")
 	d.loseBlob(35, "a/blobs")
@@ -147,15 +148,15 @@ func TestRestoreLeavesADisabledBackendAlone(t *testing.T) {
 func (d *twoDatabases) archiveOfAnotherDatabase() {
 	t, file := d.t, d.t.TempDir()+"/Data.fs"
 	s, err := filestorage.Open(t.Context(), file, filestorage.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	later := d.commitBoth(2) + 1<<24
 	for oid := range storage.OID(3) {
 		_, err := storage.Update(t.Context(), s, storage.Meta{TID: later + storage.TID(oid), Status: storage.StatusPacked}, func(txn storage.Txn) error {
 			return txn.Store(t.Context(), oid, 0, mirrorRecord("other"))
 		})
-		must(t, err)
+		testutil.Must(t, err)
 	}
-	must(t, s.Close(), os.RemoveAll(d.archives+"/main"))
+	testutil.Must(t, s.Close(), os.RemoveAll(d.archives+"/main"))
 	expectOutput(t, exitClean, "created", "backup", "init", d.archives+"/main")
 	expectOutput(t, exitClean, "copied", "copy", file, d.archives+"/main")
 }
@@ -187,7 +188,7 @@ func TestWayBackSurvivesTheChangeFromADamagedSource(t *testing.T) {
 	damageMain(t, d.file("main/a")+".tr0")
 	d.restoreSite(exitClean, "trying", append(back, "-yes")...)
 	stored, err := decision.Dir(d.dir + "/main-state").Load()
-	must(t, err)
+	testutil.Must(t, err)
 	if c := stored.Choice("main"); c == nil || c.ReplacedEnd == 0 || c.SavedLogPath == "" {
 		t.Errorf("the decision does not name the history that it replaces: %+v", c)
 	}
@@ -196,7 +197,7 @@ func TestWayBackSurvivesTheChangeFromADamagedSource(t *testing.T) {
 func TestBackupThatTheChosenHistoryContainsIsNotMissing(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
-	must(t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/main/a")))
+	testutil.Must(t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/main/a")))
 	d.empty("main/a")
 	d.empty("main/b")
 	if out := d.restoreSite(exitClean, "restores", "-mirror", "main", "-from", d.file("copy")); strings.Contains(out, "  missing ") {
@@ -207,7 +208,7 @@ func TestBackupThatTheChosenHistoryContainsIsNotMissing(t *testing.T) {
 func TestArchiveOfAnotherMirrorIsRecognizedWithoutBackends(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
-	must(t, os.RemoveAll(d.archives+"/main"), os.CopyFS(d.archives+"/main", os.DirFS(d.archives+"/catalog")))
+	testutil.Must(t, os.RemoveAll(d.archives+"/main"), os.CopyFS(d.archives+"/main", os.DirFS(d.archives+"/catalog")))
 	d.empty("main/a")
 	d.empty("main/b")
 	d.restoreSite(exitUnknown, "backup offsite holds another database", "-yes")
@@ -217,7 +218,7 @@ func TestArchiveOfAnotherMirrorIsRecognizedWithoutBackends(t *testing.T) {
 func TestWayBackFromSwappedArchives(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
-	must(t, os.Rename(d.archives+"/main", d.archives+"/x"), os.Rename(d.archives+"/catalog", d.archives+"/main"), os.Rename(d.archives+"/x", d.archives+"/catalog"))
+	testutil.Must(t, os.Rename(d.archives+"/main", d.archives+"/x"), os.Rename(d.archives+"/catalog", d.archives+"/main"), os.Rename(d.archives+"/x", d.archives+"/catalog"))
 	if out := d.restoreSite(exitUnknown, "hint: check its url"); strings.Contains(out, "  missing ") || strings.Contains(out, "to preview") {
 		t.Errorf("the archive of another mirror is offered:\n%s", out)
 	}
@@ -232,7 +233,7 @@ func TestRestoreThatLeavesABackupOfAnotherDatabaseIsNoSuccess(t *testing.T) {
 	d := newTwoDatabases(t)
 	d.empty("main/a")
 	d.empty("main/b")
-	must(t, os.RemoveAll(d.dir+"/main-state"))
+	testutil.Must(t, os.RemoveAll(d.dir+"/main-state"))
 	conf := readText(t, d.dir+"/zeo.conf")
 	writeText(t, d.dir+"/zeo.conf", regexp.MustCompile(`(?s)<backup.*?</backup>`).ReplaceAllString(conf, ""))
 	s, stop := serveMachine(t, d.dir)
@@ -247,7 +248,7 @@ func TestRestoreThatLeavesABackupOfAnotherDatabaseIsNoSuccess(t *testing.T) {
 func TestRestoreOfAnotherDatabaseWarnsThatTheBackupStops(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
-	must(t, os.CopyFS(d.dir+"/old", os.DirFS(d.dir+"/main/a")))
+	testutil.Must(t, os.CopyFS(d.dir+"/old", os.DirFS(d.dir+"/main/a")))
 	d.commitBoth(2)
 	for from, stops := range map[string]bool{
 		d.file("catalog/a"): true, d.archives + "/catalog": true,
@@ -270,7 +271,7 @@ func TestRestoreOfASalvagedFileNamesTheLossAndTheWayBack(t *testing.T) {
 	log := readText(t, d.file("main/a"))
 	writeText(t, d.dir+"/damaged.fs", log[:lost]+strings.Repeat("\x00", next-lost)+log[next:])
 	_, err := filestorage.Recover(t.Context(), d.dir+"/damaged.fs", d.dir+"/salvaged.fs", filestorage.InspectOptions{})
-	must(t, err)
+	testutil.Must(t, err)
 	out := d.restoreSite(exitClean, "lacks transaction", "-mirror", "main", "-from", d.dir+"/salvaged.fs", "-yes")
 	saved := d.file("main/a") + ".tr0"
 	if d.commitBoth(4); !strings.Contains(out, saved) || readText(t, saved) != log {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestRestorePreparesADatabaseThatWasNeverUsed(t *testing.T) {
@@ -20,7 +22,7 @@ func TestRestorePreparesADatabaseThatWasNeverUsed(t *testing.T) {
 		}
 		writeText(t, conf, original+text+"</raidstorage>\n")
 	}
-	must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
+	testutil.Must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
 
 	// Without a backup that can be read, the database may have data on a disk that is not mounted.
 	backup := "<backup offsite>\nurl " + empty + "\n</backup>\n"

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // An NFS server that squashes root lets only the server's user read the archive. So does a local directory of that
@@ -19,9 +21,10 @@ func TestPreviewReadsAsTheServerWithoutChown(t *testing.T) {
 		t.Fatal("only root can read as another user")
 	}
 	d := newBlobSite(t)
-	must(t, os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.archives, 0o700), exec.Command("chown", "-R", "nobody", d.archives).Run())
+	testutil.Must(t,
+		os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.archives, 0o700), exec.Command("chown", "-R", "nobody", d.archives).Run())
 	text, err := os.ReadFile(d.dir + "/zeo.conf")
-	must(t, err, os.WriteFile(d.dir+"/zeo.conf", append(text, "<runner>\nprogram runzeo\nuser nobody\n</runner>\n"...), 0o644))
+	testutil.Must(t, err, os.WriteFile(d.dir+"/zeo.conf", append(text, "<runner>\nprogram runzeo\nuser nobody\n</runner>\n"...), 0o644))
 	preview := func(command ...string) string {
 		cmd, out, log := start(t, command[0], append(command[1:], "restore", "-config", d.dir+"/zeo.conf")...)
 		text, _ := io.ReadAll(out)
@@ -31,7 +34,7 @@ func TestPreviewReadsAsTheServerWithoutChown(t *testing.T) {
 	if out := preview(executable(t)); !strings.Contains(out, "backend a ends at") {
 		t.Errorf("the files that root has yet to hand over are not read:\n%s", out)
 	}
-	must(t, exec.Command("chown", "-R", "nobody", d.dir+"/a", d.dir+"/b").Run())
+	testutil.Must(t, exec.Command("chown", "-R", "nobody", d.dir+"/a", d.dir+"/b").Run())
 	if out := preview("setpriv", "--bounding-set=-dac_override,-dac_read_search", executable(t)); !strings.Contains(out, "backup offsite ends at") {
 		t.Errorf("the archive is not read:\n%s", out)
 	}
@@ -47,14 +50,15 @@ func TestRestoredFilesBelongToTheOwnerOfTheBackup(t *testing.T) {
 		uid  int
 	}{{0o755, 4711}, {0o700, 0}} { // only a server of root can have used the second
 		d := newBlobSite(t)
-		must(t, os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.dir, c.mode), exec.Command("chown", "-R", "4711", d.archives).Run())
-		must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
+		testutil.Must(t,
+			os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.dir, c.mode), exec.Command("chown", "-R", "4711", d.archives).Run())
+		testutil.Must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
 		restore := exec.CommandContext(t.Context(), executable(t), "restore", "-config", d.dir+"/zeo.conf", "-yes")
 		if out, err := restore.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 		for _, dir := range []string{"/state", "/a", "/b"} {
-			must(t, filepath.Walk(d.dir+dir, func(path string, info fs.FileInfo, err error) error {
+			testutil.Must(t, filepath.Walk(d.dir+dir, func(path string, info fs.FileInfo, err error) error {
 				if err == nil && int(owner(info)) != c.uid {
 					t.Errorf("%s belongs to user %d, want %d", path, owner(info), c.uid)
 				}

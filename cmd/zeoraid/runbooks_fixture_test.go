@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,7 +29,7 @@ func newRunbookSite(t *testing.T) runbookSite {
 	s.edit("127.0.0.1:0", s.root+"/zeo") // a restore reopens the listener, which would get another port
 	catalog := "<raidstorage catalog>\nstate-dir " + s.root + "/state-catalog\nfree-space-warning off\n"
 	for i, name := range []string{"first", "second"} {
-		must(t, os.Mkdir(s.dir("catalog", i+1), 0o700))
+		testutil.Must(t, os.Mkdir(s.dir("catalog", i+1), 0o700))
 		catalog += s.backend("catalog", name, i+1)
 	}
 	writeText(t, s.conf, readText(t, s.conf)+catalog+"</raidstorage>\n")
@@ -39,7 +40,7 @@ func newRunbookSite(t *testing.T) runbookSite {
 		exampleNews: exampleNewsRecord("draft"),
 		exampleLogo: blobClassRecord,
 	})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	return s
 }
 
@@ -124,9 +125,9 @@ func wantEdition(t *testing.T, address, mirror, title string) {
 		t.Fatalf("the news item is %.140q, want the title %q (%v)", news.Data, want, err)
 	}
 	logo, err := storage.Load(t.Context(), c, exampleLogo)
-	must(t, err)
+	testutil.Must(t, err)
 	blob, err := c.OpenBlob(t.Context(), exampleLogo, logo.Serial)
-	must(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); err != nil || string(got) != want {
 		t.Fatalf("the logo is %q, want %q (%v)", got, want, err)
@@ -141,7 +142,7 @@ func (s runbookSite) trySave(mirror, title string) error {
 func (s runbookSite) save(title string) {
 	s.t.Helper()
 	for _, mirror := range runbookMirrors() {
-		must(s.t, s.trySave(mirror, title))
+		testutil.Must(s.t, s.trySave(mirror, title))
 	}
 }
 
@@ -176,11 +177,11 @@ func (s runbookSite) bypass(mirror string, disk int, title string) {
 	s.t.Helper()
 	dir := s.dir(mirror, disk)
 	db, err := filestorage.Open(s.t.Context(), dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
-	must(s.t, err)
+	testutil.Must(s.t, err)
 	if mirror == "1" { // the page shows one record
 		s.setNews(db, "admin", "fix-titles.py", title)
 	} else {
-		must(s.t, storeEdition(s.t, db, "fix-titles.py", title+" in "+mirror))
+		testutil.Must(s.t, storeEdition(s.t, db, "fix-titles.py", title+" in "+mirror))
 	}
 }
 
@@ -188,6 +189,6 @@ func (s runbookSite) bypass(mirror string, disk int, title string) {
 func (s runbookSite) onDisk(disk int, name string, f func(path string) error) {
 	s.t.Helper()
 	for _, mirror := range runbookMirrors() {
-		must(s.t, f(s.dir(mirror, disk)+"/"+name))
+		testutil.Must(s.t, f(s.dir(mirror, disk)+"/"+name))
 	}
 }

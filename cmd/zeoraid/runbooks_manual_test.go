@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -18,14 +19,14 @@ func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 	s := newRunbookSite(t)
 	s.follow(manual.Find(t, "guide/runbooks.md", "export ZEORAID_CONFIG"), exitClean)
 	disk, failed := s.root+"/mnt/disk2", manual.Find(t, "guide/runbooks.md", "A disk has failed > zeoraid status")
-	must(t, os.Rename(disk, s.root+"/unmounted"))
+	testutil.Must(t, os.Rename(disk, s.root+"/unmounted"))
 	s.save("while unmounted")
 	s.watch(failed, exitFindings)
-	must(t, os.Rename(s.root+"/unmounted", disk))
+	testutil.Must(t, os.Rename(s.root+"/unmounted", disk))
 	s.awaitOptimal()
 	s.wantWithout("first", "while unmounted")
 
-	must(t, os.Rename(disk, s.root+"/old"))
+	testutil.Must(t, os.Rename(disk, s.root+"/old"))
 	s.save("degraded")
 	s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid disable second"))
 	s.createDirs(manual.Find(t, "guide/runbooks.md", "Replace the disk > install -d -o zeoraid -g zeoraid -m 750"))
@@ -40,7 +41,7 @@ func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 	awaitCondition(t, "the replacement in both mirrors", func() bool {
 		return strings.Count(s.watch(details, exitClean), "replaced the previous storage") >= len(runbookMirrors())
 	})
-	must(t, os.RemoveAll(s.disk(2)))
+	testutil.Must(t, os.RemoveAll(s.disk(2)))
 	s.save("moved")
 	s.wantWithout("first", "moved")
 	s.do("verify", "-blobs")
@@ -49,14 +50,14 @@ func TestRunbooksReplaceAFailedDisk(t *testing.T) {
 func TestRunbooksLowerTheWriteQuorum(t *testing.T) {
 	s := newRunbookSite(t)
 	for _, mirror := range runbookMirrors() {
-		must(t, os.MkdirAll(s.dir(mirror, 3), 0o700))
+		testutil.Must(t, os.MkdirAll(s.dir(mirror, 3), 0o700))
 		s.edit(s.backend(mirror, "second", 2), s.backend(mirror, "second", 2)+s.backend(mirror, "third", 3))
 	}
 	s.do("reload")
 	s.each("recover", "-wait", "third")
 	s.each("disable", "third")
 	runExpecting(t, exitFindings, "2 needed", "disable", "second", "-mirror", "catalog", "-config", s.conf)
-	must(t, os.Rename(s.root+"/mnt/disk2", s.root+"/old"))
+	testutil.Must(t, os.Rename(s.root+"/mnt/disk2", s.root+"/old"))
 	s.wantNoCommits()
 	s.editAll("</raidstorage>", manual.Find(t, "guide/runbooks.md", "write-quorum 1").Text+"</raidstorage>")
 	s.follow(manual.Find(t, "guide/runbooks.md", "If too few backends remain > zeoraid reload"), exitClean)
@@ -97,7 +98,7 @@ func TestRunbooksFreeAFullDisk(t *testing.T) {
 
 	// Without Data.fs, the old file may be the only copy.
 	s.stop()
-	must(t, os.Rename(s.disk(2)+"/Data.fs", s.disk(2)+"/Data.fs.old"))
+	testutil.Must(t, os.Rename(s.disk(2)+"/Data.fs", s.disk(2)+"/Data.fs.old"))
 	if status, _ := s.terminal(remove.Text); status == exitClean || readText(t, s.disk(2)+"/Data.fs.old") == "" {
 		t.Error("the block does not keep Data.fs.old if Data.fs is missing")
 	}
@@ -238,12 +239,12 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 
 	s.save("lost")
 	blobs, err := filepath.Glob(s.dir("catalog", 1) + "/blobs/0x00/*/*/*/*/*/*/*/*.blob")
-	must(t, err)
+	testutil.Must(t, err)
 	blob := blobs[len(blobs)-1]
-	must(t, os.Rename(blob, s.root+"/backup"), os.Remove(strings.Replace(blob, "disk1", "disk2", 1)))
+	testutil.Must(t, os.Rename(blob, s.root+"/backup"), os.Remove(strings.Replace(blob, "disk1", "disk2", 1)))
 	runExpecting(t, exitFindings, "blob file is missing", check...)
 	runExpecting(t, exitFindings, "a blob is lost", "verify", "-blobs", "-repair", "-config", s.conf)
-	must(t, os.Rename(s.root+"/backup", blob))
+	testutil.Must(t, os.Rename(s.root+"/backup", blob))
 	s.do("verify", "-blobs")
 	if status, out := s.terminal(verify.Text); status != exitClean || strings.Contains(out, "dangling") {
 		t.Errorf("the reference is still reported:\n%s", out)
@@ -311,9 +312,9 @@ func TestRunbooksBringBackALostHost(t *testing.T) {
 		commitTo(t, s.ports["three zeo"], mirror, 8)
 	}
 	files, err := filepath.Glob(s.dir + "/one/*.fs*")
-	must(t, err)
+	testutil.Must(t, err)
 	for _, path := range append(files, s.dir+"/one/blobs", s.dir+"/one/catalog-blobs") {
-		must(t, os.RemoveAll(path))
+		testutil.Must(t, os.RemoveAll(path))
 	}
 	s.start("one", nil)
 	refill := naming(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid recover"), runbookMirrors()...)

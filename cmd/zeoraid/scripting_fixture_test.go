@@ -30,7 +30,7 @@ func newScriptedServer(t *testing.T, zeo string) *scriptedServer {
 		text += "<raidstorage " + name + ">\nfree-space-warning off\n"
 		for _, backend := range []string{"a", "b"} {
 			path := "DIR/" + name + "-" + backend
-			must(t, os.Mkdir(s.expand(path), 0o700))
+			testutil.Must(t, os.Mkdir(s.expand(path), 0o700))
 			text += "<filestorage " + backend + ">\npath " + path + "/Data.fs\nblob-dir " + path + "/blobs\n</filestorage>\n"
 		}
 		if name == "main" {
@@ -48,7 +48,7 @@ func newScriptedServer(t *testing.T, zeo string) *scriptedServer {
 		c := openMirrorClient(t, s.expand(zeo), name)
 		commitRecords(t, c, 0, name, "create", map[storage.OID]string{0: linkedRecord("Site", 1), 1: linkedRecord(name, 2), 2: blobClassRecord})
 		commitRecords(t, c, 42, name, "delete", map[storage.OID]string{0: linkedRecord("Site")})
-		must(t, c.Close())
+		testutil.Must(t, c.Close())
 	}
 	return s
 }

@@ -8,20 +8,22 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // takeOut removes the site of a mirror from a configuration, until putBack is called.
 func takeOut(t *testing.T, path, mirror string) (putBack func()) {
 	text, err := os.ReadFile(path)
-	must(t, err)
+	testutil.Must(t, err)
 	section := regexp.MustCompile(`(?s)<raidstorage ` + mirror + `>.*?</raidstorage>`).Find(text)
 	return substitute(t, path, string(section), "", siteOf(mirror), "")
 }
 
 // unmount hides a directory until mount is called.
 func unmount(t *testing.T, dir string) (mount func()) {
-	must(t, os.Rename(dir, dir+".away"))
-	return func() { must(t, os.Rename(dir+".away", dir)) }
+	testutil.Must(t, os.Rename(dir, dir+".away"))
+	return func() { testutil.Must(t, os.Rename(dir+".away", dir)) }
 }
 
 // Only a stale backend of site s1 is left, so -force would discard its last commit.
@@ -45,7 +47,7 @@ func TestSiteThatBlocksAStartCanLeaveAndReturn(t *testing.T) {
 	s, stop = serveMachine(t, dir)
 	other := openMirrorClient(t, s.zeo, "2")
 	pairClient{other}.set(t, 0, "meanwhile")
-	must(t, other.Close())
+	testutil.Must(t, other.Close())
 	stop()
 
 	mount()
@@ -57,14 +59,14 @@ func TestSiteThatBlocksAStartCanLeaveAndReturn(t *testing.T) {
 func TestSiteThatBlocksATakeoverCanLeaveAndReturn(t *testing.T) {
 	t.Parallel()
 	s, second := newSite(t, 203), "<raidstorage 2>\nstate-dir $(STATE)2\nopen-timeout 1s\n"
-	must(t, os.Mkdir(s.dir+"/disk", 0o700))
+	testutil.Must(t, os.Mkdir(s.dir+"/disk", 0o700))
 	for _, host := range []string{"one", "two"} {
 		second += fmt.Sprintf("<filestorage of-%s>\nhost %[1]s\npath %s/disk/%[1]s.fs\n</filestorage>\n", host, s.dir)
 	}
 	addKey(t, s.conf, "</raidstorage>", second+"</raidstorage>\n"+siteOf("1")+siteOf("2"))
 	text, err := os.ReadFile(s.conf)
 	own := strings.NewReplacer("$(ZEO)", s.ports["one zeo"], "$(ADMIN)", s.ports["one admin"], "$(STATE)", s.stateDir("one")).Replace(string(text))
-	must(t, err, os.WriteFile(s.dir+"/one.conf", []byte(own), 0o600))
+	testutil.Must(t, err, os.WriteFile(s.dir+"/one.conf", []byte(own), 0o600))
 	leader, standby := s.startBoth()
 	stopBoth := func() { standby.stop(); leader.stop() }
 	first := dialPair(t, s.ports[leader.name+" zeo"]).set(t, 0, "first")
@@ -120,7 +122,7 @@ func TestCheckPredictsWhetherAMirrorStarts(t *testing.T) {
 			stop()
 			runExpecting(t, exitClean, "0 errors, 0 warnings", check...)
 			for backend := range strings.FieldsSeq(c.backends) {
-				must(t, c.lose(dir+"/"+backend))
+				testutil.Must(t, c.lose(dir+"/"+backend))
 			}
 			if c.starts {
 				runExpecting(t, exitClean, "0 errors", check...)
@@ -160,7 +162,7 @@ func TestBlockedFirstStartStillOffersForce(t *testing.T) {
 	s, stop := serveMachine(t, dir)
 	dialPair(t, s.zeo).set(t, 0, "data")
 	stop()
-	must(t, os.RemoveAll(dir+"/1-state"), os.RemoveAll(dir+"/2-state"))
+	testutil.Must(t, os.RemoveAll(dir+"/1-state"), os.RemoveAll(dir+"/2-state"))
 	unmount(t, dir+"/1a")
 	runExpecting(t, exitFindings, "-force 1/b", "serve", "-config", conf, "-admin", "none")
 }
@@ -171,7 +173,7 @@ func TestSecondServerOnTheSameFilesIsOfferedNoRestore(t *testing.T) {
 	conf := d.dir + "/zeo.conf"
 	addKey(t, conf, "<raidstorage main>", "open-timeout 1s")
 	serveMachine(t, d.dir)
-	must(t, os.Remove(d.file("a")+".lock"), os.Remove(d.file("b")+".lock"))
+	testutil.Must(t, os.Remove(d.file("a")+".lock"), os.Remove(d.file("b")+".lock"))
 	substitute(t, conf, d.dir+"/state", d.dir+"/other")
 	wantNone(t, runExpecting(t, exitFindings, "is locked", "serve", "-config", conf, "-admin", "none"), "zeoraid restore")
 }

@@ -31,7 +31,7 @@ func TestStatusShowsTheLostFileOfAnIdleStandby(t *testing.T) {
 			s.awaitStatus(leader.name, "2 of 2 backends in sync")
 			commitTo(t, s.ports[leader.name+" zeo"], "1", 1)
 			path := filepath.Join(s.dir, standby.name, "Data.fs")
-			must(t, damage.apply(path))
+			testutil.Must(t, damage.apply(path))
 			if s.awaitStatus(leader.name, path) == exitClean {
 				t.Error("the status is healthy")
 			}
@@ -45,10 +45,10 @@ func TestStatusWarnsOfWhatARestartWouldLose(t *testing.T) {
 	path := writeCheckedConfig(t, dir, "</raidstorage>", "</raidstorage>\n<filestorage plain>\npath DIR/plain.fs\n</filestorage>")
 	s, _ := startServer(t, "serve", "-config", path)
 	other, err := raidstorage.OpenFileRegister(filepath.Join(dir, "other"))
-	must(t, err)
-	must(t, other.CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1, Mirror: "other"}), other.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, other.CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1, Mirror: "other"}), other.Close())
 	record := filepath.Join(dir, "new/state/membership.json")
-	must(t, os.Rename(filepath.Join(dir, "other/membership.json"), record))
+	testutil.Must(t, os.Rename(filepath.Join(dir, "other/membership.json"), record))
 	writeText(t, filepath.Join(dir, "token"), "fedcba9876543210")
 	awaitStatusText(t, s, exitRecovering, "lacks the membership record")
 	awaitStatusText(t, s, exitRecovering, "it has another membership record")
@@ -69,7 +69,7 @@ func TestStatusWarnsOfWhatARestartWouldLose(t *testing.T) {
 			t.Errorf("%s lacks %q: %v", c.route, c.want, err)
 		}
 	}
-	must(t, os.Rename(record, record+".other"))
+	testutil.Must(t, os.Rename(record, record+".other"))
 	writeText(t, filepath.Join(dir, "token"), "0123456789abcdef")
 	awaitStatusText(t, s, exitClean, "note: storage plain is not mirrored")
 }

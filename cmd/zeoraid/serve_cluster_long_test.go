@@ -106,7 +106,7 @@ func TestStandbyHandsOverTheReferrersOfAnEarlierConversion(t *testing.T) {
 	standby.stop()
 	note := filepath.Join(s.stateDir(standby.name), "referrers.json")
 	text, err := statefile.Encode(json.RawMessage(`{"other":{"held":1}}`))
-	must(t, err, os.WriteFile(note, text, 0o600))
+	testutil.Must(t, err, os.WriteFile(note, text, 0o600))
 
 	standby = s.start(standby.name, nil)
 	awaitCondition(t, "the handover", func() bool { _, err := os.Stat(note + ".adopted"); return err == nil })

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -46,7 +47,7 @@ func newBystander(t *testing.T, address string) *bystander {
 	}
 	var err error
 	b.Storage, err = zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Dial: dial})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { b.Close() })
 	b.breaks.Store(0)
 	return b
@@ -55,7 +56,7 @@ func newBystander(t *testing.T, address string) *bystander {
 func (b *bystander) wantUndisturbed() {
 	b.t.Helper()
 	oids, err := b.NewOIDs(b.t.Context(), 1)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	pairClient{b.Storage}.set(b.t, oids[0], "undisturbed")
 	if b.breaks.Load() > 0 {
 		b.t.Fatal("a client of another database was disconnected")
@@ -65,9 +66,9 @@ func (b *bystander) wantUndisturbed() {
 // writeDataFile leaves a data file whose root has the given value, as another server would.
 func writeDataFile(t *testing.T, path, value string) {
 	file, err := filestorage.Open(t.Context(), path, filestorage.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	storagetest.Commit(t, file, map[storage.OID]string{0: storagetest.Pickled(value)})
-	must(t, file.Close())
+	testutil.Must(t, file.Close())
 }
 
 func wantRootOf(t *testing.T, address, mirror, value string) {
@@ -119,7 +120,7 @@ func (h *hoster) file(mirror, backend string) string {
 func (h *hoster) section(name, keys string) string {
 	text := "<raidstorage " + name + ">\nopen-timeout 1s\nfree-space-warning off\n" + keys + "\n"
 	for _, backend := range []string{"a", "b"} {
-		must(h.t, os.MkdirAll(h.dir+"/"+name+"-"+backend, 0o700))
+		testutil.Must(h.t, os.MkdirAll(h.dir+"/"+name+"-"+backend, 0o700))
 		text += fmt.Sprintf("<filestorage %s>\npath %s\n</filestorage>\n", backend, h.file(name, backend))
 	}
 	return text + "</raidstorage>\n"
@@ -182,7 +183,7 @@ func TestAddedDatabaseRestoresItselfAndWarnsOfItsSite(t *testing.T) {
 	s, stop := serveMachine(t, lost.dir)
 	setRootOf(t, s.zeo, "1", "archived")
 	last, err := client(t, s.zeo).LastTID(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	awaitArchived(t, s.admin, last)
 	stop()
 
@@ -233,8 +234,8 @@ func TestRefusedDatabaseChangesNothing(t *testing.T) {
 		"locked file": {"is locked", func(h *hoster, shop string) func() {
 			h.install(shop)
 			file, err := filestorage.Open(h.t.Context(), h.file("shop", "a"), filestorage.Options{})
-			must(h.t, err)
-			return func() { must(h.t, file.Close()) }
+			testutil.Must(h.t, err)
+			return func() { testutil.Must(h.t, file.Close()) }
 		}},
 		"missing disk": {"backend b is failed", func(h *hoster, shop string) func() {
 			h.install(shop)
@@ -276,7 +277,7 @@ func TestRefusedDatabaseChangesNothing(t *testing.T) {
 		"unfinished restore": {"a restore is unfinished; it covers shop", func(h *hoster, shop string) func() {
 			h.install(shop)
 			writeText(h.t, h.dir+"/1-state/barrier.json", `{"id":"earlier","mirrors":["shop"]}`)
-			return func() { must(h.t, os.Remove(h.dir+"/1-state/barrier.json")) }
+			return func() { testutil.Must(h.t, os.Remove(h.dir+"/1-state/barrier.json")) }
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -31,9 +32,8 @@ func newShopSite(t *testing.T, n int) *shopSite {
 }
 
 func (s *shopSite) must(err error) {
-	if s.t.Helper(); err != nil {
-		s.t.Fatal(err)
-	}
+	s.t.Helper()
+	testutil.Must(s.t, err)
 }
 
 // restart restarts both hosts with a second mirror of that name, unless it is empty, and with more sections.

@@ -74,7 +74,7 @@ func newNeighbors(t *testing.T, number int, clustered bool) *neighbors {
 	n.saved = blog.set(t, 0, "post")[0]
 	last := blog.set(t, 0, "spam")[0]
 	a, err := archive.Open(t.Context(), archive.Dir(n.dir+"/archive"), archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	awaitCondition(t, "the backup", func() bool {
 		p, err := a.Resolve(t.Context(), archive.Target{})
 		return err == nil && p.TID >= last
@@ -98,7 +98,7 @@ func (n *neighbors) configure(host string) string {
 	for _, name := range []string{"blog", "shop"} {
 		text += fmt.Sprintf("<site %s>\ndatabase main %[1]s\n</site>\n<raidstorage %[1]s>\nstate-dir %[2]s-%[1]s\non-event %[3]s/event.sh\n", name, n.stateDir(host), n.dir)
 		for _, backend := range []string{"one", "two"} {
-			must(n.t, os.MkdirAll(n.dir+"/"+backend+"/"+name, 0o700))
+			testutil.Must(n.t, os.MkdirAll(n.dir+"/"+backend+"/"+name, 0o700))
 			text += fmt.Sprintf("<filestorage %s>\npath %s/%[1]s/%[3]s/Data.fs\n", backend, n.dir, name)
 			if n.clustered {
 				text += "host " + backend + "\n"
@@ -110,7 +110,7 @@ func (n *neighbors) configure(host string) string {
 		}
 		text += "</raidstorage>\n"
 	}
-	must(n.t, os.WriteFile(n.confOf(host), []byte(text), 0o600))
+	testutil.Must(n.t, os.WriteFile(n.confOf(host), []byte(text), 0o600))
 	return n.confOf(host)
 }
 
@@ -158,7 +158,7 @@ func (n *neighbors) blogFile(backend string) string { return n.dir + "/" + backe
 
 func (n *neighbors) get(host, path string) (ok bool, body string) {
 	request, err := http.NewRequestWithContext(n.t.Context(), http.MethodGet, "http://"+n.ports[host+" admin"]+path, nil)
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	request.Close = true
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -46,13 +47,13 @@ var blogIncidents = []struct {
 		n.restoreBlog()
 	}},
 	{"one emptied file", onBoth, "", func(n *neighbors) {
-		must(n.t, os.Truncate(n.blogFile(n.leader), 0))
+		testutil.Must(n.t, os.Truncate(n.blogFile(n.leader), 0))
 		n.dial("cache", "blog").set(n.t, 0, "post")
 	}},
 	{"one emptied file without etcd", onCluster, onCluster, func(n *neighbors) {
 		direct, forwarded := n.dial(n.leader, "blog"), n.dial(n.standby, "blog")
 		n.etcdDown.Store(true)
-		must(n.t, os.Truncate(n.blogFile(n.standby), 0))
+		testutil.Must(n.t, os.Truncate(n.blogFile(n.standby), 0))
 		defer background.Go(n.t.Context(), func(ctx context.Context) { _ = direct.order(ctx) })()
 		n.await("the standby gives up the blog", forwarded.wasDisconnected)
 		n.wantReports("failed")
@@ -73,7 +74,7 @@ var blogIncidents = []struct {
 	{"stuck client", onBoth, "", func(n *neighbors) {
 		txn := n.voteInBlog("cache")
 		n.wantShopMaintained()
-		must(n.t, txn.Abort(n.t.Context()))
+		testutil.Must(n.t, txn.Abort(n.t.Context()))
 	}},
 	{"maintenance", onBoth, onStandalone, func(n *neighbors) {
 		n.run("rewind", "-mirror", "blog", "-to", n.saved.String(), "-yes")
@@ -87,10 +88,10 @@ var blogIncidents = []struct {
 	{"restore with a stuck client of the cache", onBoth, "", func(n *neighbors) { n.restoreStuckBlog("cache") }},
 	{"failed restore", onStandalone, "", func(n *neighbors) {
 		marks := n.stateDir(n.leader) + "-blog/marks.json"
-		must(n.t, os.WriteFile(marks, []byte("damaged"), 0o600))
+		testutil.Must(n.t, os.WriteFile(marks, []byte("damaged"), 0o600))
 		runExpecting(n.t, exitUnknown, "the restore is begun", "restore", "-config", n.confOf(n.leader), "-mirror", "blog", "-at", n.saved.String(), "-yes")
 		n.wantBlogDown()
-		must(n.t, os.Remove(marks))
+		testutil.Must(n.t, os.Remove(marks))
 		runExpecting(n.t, exitClean, "restored;", "restore", "-config", n.confOf(n.leader), "-yes")
 		n.awaitEvent("blog mirror-works")
 	}},
@@ -137,7 +138,7 @@ func emptyFile(path string) error { return os.Truncate(path, 0) }
 // loseBlog destroys both files of the blog. A switchover must be refused even before a client has noticed.
 func (n *neighbors) loseBlog(destroy func(path string) error) {
 	blog := n.dial(n.leader, "blog")
-	must(n.t, destroy(n.blogFile("one")), destroy(n.blogFile("two")))
+	testutil.Must(n.t, destroy(n.blogFile("one")), destroy(n.blogFile("two")))
 	if n.clustered {
 		status, out, errs := runCommand(n.t, "switchover", "-admin", n.ports[n.leader+" admin"])
 		if out += errs; status == exitClean || !strings.Contains(out, "mirror blog would") || strings.Contains(out, "force") {
@@ -166,9 +167,9 @@ func (n *neighbors) switchOver() {
 
 func (n *neighbors) voteInBlog(route string) storage.Txn {
 	txn, err := n.dial(route, "blog").pairClient[0].Begin(n.t.Context(), storage.Meta{})
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	_, err = txn.Vote(n.t.Context())
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	return txn
 }
 
@@ -223,7 +224,7 @@ func (n *neighbors) wantShopMaintained() {
 func (n *neighbors) wantNewShopClients() {
 	n.routes["new relay"], n.routes["new cache"] = n.proxy("0", n.routes[n.leader]), n.proxy("1MB", n.routes[n.leader])
 	for route := range n.routes {
-		must(n.t, n.dial(route, "shop").order(n.t.Context()))
+		testutil.Must(n.t, n.dial(route, "shop").order(n.t.Context()))
 	}
 }
 

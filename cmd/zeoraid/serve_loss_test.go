@@ -43,7 +43,7 @@ func newTwoDatabases(t *testing.T) *twoDatabases {
 		commitTo(t, s.zeo, mirror, 0)
 		commitTo(t, s.zeo, mirror, 1)
 		a, err := archive.Open(t.Context(), archive.Dir(d.archives+"/"+mirror), archive.Options{})
-		must(t, err)
+		testutil.Must(t, err)
 		awaitCondition(t, "the first base", func() bool { // a stop does not wait for it
 			_, err := a.Resolve(t.Context(), archive.Target{})
 			return err == nil
@@ -60,18 +60,18 @@ func (d *twoDatabases) install() {
 		text += fmt.Sprintf("<raidstorage %s>\nstate-dir %s/%[1]s-state\n<backup offsite>\nurl %[3]s/%[1]s\n%[4]s\n</backup>\n", mirror, d.dir, d.archives, shortClaim)
 		for _, backend := range []string{"a", "b"} {
 			text += fmt.Sprintf("<filestorage %s>\npath %s\n</filestorage>\n", backend, d.file(mirror+"/"+backend))
-			must(d.t, os.MkdirAll(filepath.Dir(d.file(mirror+"/"+backend)), 0o700))
+			testutil.Must(d.t, os.MkdirAll(filepath.Dir(d.file(mirror+"/"+backend)), 0o700))
 		}
 		text += "</raidstorage>\n"
 	}
-	must(d.t, os.WriteFile(d.dir+"/zeo.conf", []byte(text), 0o600))
+	testutil.Must(d.t, os.WriteFile(d.dir+"/zeo.conf", []byte(text), 0o600))
 }
 
 func (d *twoDatabases) file(backend string) string { return filepath.Join(d.dir, backend, "Data.fs") }
 
 func (d *twoDatabases) empty(backend string) {
 	dir := filepath.Dir(d.file(backend))
-	must(d.t, os.RemoveAll(dir), os.Mkdir(dir, 0o700))
+	testutil.Must(d.t, os.RemoveAll(dir), os.Mkdir(dir, 0o700))
 }
 
 func (d *twoDatabases) restore(mirror, backend string) {
@@ -82,7 +82,7 @@ func (d *twoDatabases) restore(mirror, backend string) {
 func (d *twoDatabases) contents() map[string]string {
 	all := make(map[string]string)
 	for _, root := range []string{d.dir, d.archives} {
-		must(d.t, filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
+		testutil.Must(d.t, filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
 			if err != nil || e.IsDir() || root == d.dir && e.Name() != "Data.fs" && e.Name() != "membership.json" {
 				return err
 			}
@@ -123,7 +123,7 @@ func (d *twoDatabases) wantServed(flags ...string) {
 func openMirrorClient(t *testing.T, address, mirror string) *zeoclient.Storage {
 	t.Helper()
 	c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Storage: mirror})
-	must(t, err)
+	testutil.Must(t, err)
 	return c
 }
 
@@ -137,7 +137,7 @@ func commitTo(t *testing.T, address, mirror string, oid raidstorage.OID) {
 	_, err := storage.Update(t.Context(), c, storage.Meta{}, func(txn storage.Txn) error {
 		return txn.Store(t.Context(), oid, 0, mirrorRecord(mirror))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 func wantCommitted(t *testing.T, address, mirror string, oid raidstorage.OID) {
@@ -194,7 +194,7 @@ func TestEmptyServerStartsOnlyBesideTheArchivesOwner(t *testing.T) {
 	d.wantRefusal("backup offsite holds a database")
 	slowly := func(dir string) { // a loaded machine needs time to answer
 		text, err := os.ReadFile(dir + "/zeo.conf")
-		must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(strings.ReplaceAll(string(text), shortClaim, longClaim)), 0o600))
+		testutil.Must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(strings.ReplaceAll(string(text), shortClaim, longClaim)), 0o600))
 	}
 	slowly(original)
 	s, _ := serveMachine(t, original)
@@ -212,11 +212,11 @@ func TestRevertedVolumeIsReportedWithTheRunThatHasTheRest(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
 	snapshot := t.TempDir()
-	must(t, os.CopyFS(snapshot, os.DirFS(d.dir)))
+	testutil.Must(t, os.CopyFS(snapshot, os.DirFS(d.dir)))
 	s, stop := serveMachine(t, d.dir)
 	commitTo(t, s.zeo, "main", 2)
 	stop()
-	must(t, os.RemoveAll(d.dir), os.CopyFS(d.dir, os.DirFS(snapshot)))
+	testutil.Must(t, os.RemoveAll(d.dir), os.CopyFS(d.dir, os.DirFS(snapshot)))
 	s, stop = serveMachine(t, d.dir)
 	stop()
 	hint := regexp.MustCompile(`level=WARN .* restore the backup with -run ([\w-]+)`).FindAllStringSubmatch(s.log.String(), -1)
@@ -252,7 +252,7 @@ func TestStaleSurvivorDoesNotBecomeTheLatestBackupUnasked(t *testing.T) {
 	stop()
 	d.dir = t.TempDir()
 	d.install()
-	must(t, err, os.WriteFile(d.file("main/b"), stale, 0o600))
+	testutil.Must(t, err, os.WriteFile(d.file("main/b"), stale, 0o600))
 	d.restore("catalog", "catalog/a")
 	d.wantRefusal("but the backup reaches")
 	expectOutput(t, exitClean, "", "backup", "adopt", d.archives+"/main")
@@ -315,10 +315,10 @@ func TestForcedTakeoverWithAnEmptyDiskIsRefused(t *testing.T) {
 	two.awaitLine("zeoraid: ready: zeo")
 	tid := commitOne(t, s.ports["two zeo"], 2)
 	two.stop()
-	must(t, os.RemoveAll(s.dir+"/one/blobs"), os.Remove(s.dir+"/one/Data.fs"), os.RemoveAll(s.dir+"/one/Data.fs.index"))
+	testutil.Must(t, os.RemoveAll(s.dir+"/one/blobs"), os.Remove(s.dir+"/one/Data.fs"), os.RemoveAll(s.dir+"/one/Data.fs.index"))
 	file, err := filestorage.Open(t.Context(), s.dir+"/one/Data.fs", filestorage.Options{BlobDir: s.dir + "/one/blobs"})
-	must(t, err)
-	must(t, file.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, file.Close())
 
 	// The flag stops the host, and is not used up.
 	for range 2 {

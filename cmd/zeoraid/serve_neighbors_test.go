@@ -28,14 +28,14 @@ func siteOf(mirror string) string {
 // substitute edits a file, and returns a function that puts its text back.
 func substitute(t *testing.T, path string, pairs ...string) (undo func()) {
 	text, err := os.ReadFile(path)
-	must(t, err, os.WriteFile(path, []byte(strings.NewReplacer(pairs...).Replace(string(text))), 0o600))
-	return func() { must(t, os.WriteFile(path, text, 0o600)) }
+	testutil.Must(t, err, os.WriteFile(path, []byte(strings.NewReplacer(pairs...).Replace(string(text))), 0o600))
+	return func() { testutil.Must(t, os.WriteFile(path, text, 0o600)) }
 }
 
 func wantResponse(t *testing.T, url, path string, status int, text string) {
 	t.Helper()
 	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get(url + path)
-	must(t, err)
+	testutil.Must(t, err)
 	defer response.Body.Close()
 	if body, _ := io.ReadAll(response.Body); response.StatusCode != status || !strings.Contains(string(body), text) {
 		t.Errorf("%s: status %d, want %d with %q:\n%.2000s", path, response.StatusCode, status, text, body)
@@ -45,7 +45,7 @@ func wantResponse(t *testing.T, url, path string, status int, text string) {
 func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	t.Parallel()
 	d := &twoDatabases{t: t, dir: pairMachine(t, "")}
-	must(t, os.WriteFile(d.dir+"/alert", []byte("#!/bin/sh\n{ echo \"$@\"; env; } >>\"$0.log\"\n"), 0o700))
+	testutil.Must(t, os.WriteFile(d.dir+"/alert", []byte("#!/bin/sh\n{ echo \"$@\"; env; } >>\"$0.log\"\n"), 0o700))
 	addKey(t, d.dir+"/zeo.conf", "</zeo>", siteOf("1")+siteOf("2"))
 	addKey(t, d.dir+"/zeo.conf", "<raidstorage 1>", "on-event "+d.dir+"/alert")
 	s, _ := serveMachine(t, d.dir)
@@ -54,7 +54,7 @@ func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	p[:1].set(t, 0, "bad")
 	p[1:].set(t, 0, "other")
 	runExpecting(t, exitClean, "", "usage", "-mirror", "2", "-admin", s.admin)
-	must(t, os.WriteFile(d.dir+"/1-state/marks.json", []byte("damaged"), 0o600))
+	testutil.Must(t, os.WriteFile(d.dir+"/1-state/marks.json", []byte("damaged"), 0o600))
 	d.restoreSite(exitUnknown, "the restore is begun", "-mirror", "1", "-at", at, "-yes")
 
 	const why = "closed after a failed restore"
@@ -66,13 +66,13 @@ func TestMirrorThatARestoreLeavesClosedCountsAsFailed(t *testing.T) {
 	wantResponse(t, s.admin, "/", http.StatusOK, "after a failed restore")
 	wantResponse(t, s.admin, "/mirrors/2/usage", http.StatusOK, `"last"`)
 	runExpecting(t, exitClean, "", "verify", "-mirror", "2", "-admin", s.admin)
-	must(t, p[1].Pack(t.Context(), storage.PackOptions{Through: p[1:].set(t, 0, "packed")[0], GC: true}))
+	testutil.Must(t, p[1].Pack(t.Context(), storage.PackOptions{Through: p[1:].set(t, 0, "packed")[0], GC: true}))
 	awaitCondition(t, "the alert", func() bool {
 		text, _ := os.ReadFile(d.dir + "/alert.log")
 		return strings.Contains(string(text), "mirror-failed")
 	})
 
-	must(t, os.Remove(d.dir+"/1-state/marks.json"))
+	testutil.Must(t, os.Remove(d.dir+"/1-state/marks.json"))
 	d.restoreSite(exitClean, "restored;", "-yes")
 	wantResponse(t, s.admin, "/readyz", http.StatusOK, "ok")
 	runExpecting(t, exitClean, "", "recover", "b", "-wait", "-mirror", "1", "-admin", s.admin)
@@ -92,22 +92,22 @@ func TestSiteWithAFailedRestoreCanBeTakenOutAndPutBack(t *testing.T) {
 			p := dialPair(t, s.zeo)
 			at := p[i:i+1].set(t, 0, "good")[0].String()
 			p[i:i+1].set(t, 0, "bad")
-			must(t, os.WriteFile(stateDir+"/marks.json", []byte("damaged"), 0o600))
+			testutil.Must(t, os.WriteFile(stateDir+"/marks.json", []byte("damaged"), 0o600))
 			d.restoreSite(exitUnknown, "the restore is begun", "-mirror", broken, "-at", at, "-yes")
 			stop()
 			serve := []string{"serve", "-config", conf, "-admin", "none"}
 			runExpecting(t, exitFindings, "to serve storage "+other+" meanwhile, take site s"+broken, serve...)
 
 			text, err := os.ReadFile(conf)
-			must(t, err)
+			testutil.Must(t, err)
 			section := regexp.MustCompile(`(?s)<raidstorage ` + broken + `>.*?</raidstorage>`).FindString(string(text))
 			putBack := substitute(t, conf, siteOf(broken), "", section, "")
 			s, stop = serveMachine(t, d.dir)
 			client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{s.zeo}, Storage: other})
-			must(t, err)
+			testutil.Must(t, err)
 			at = pairClient{client}.set(t, 0, "earlier")[0].String()
 			pairClient{client}.set(t, 0, "good")
-			must(t, client.Close())
+			testutil.Must(t, client.Close())
 			d.restoreSite(exitClean, "nothing to restore", "-yes")
 			if broken == "2" { // the other mirror would replace the decision
 				d.restoreSite(exitUnknown, "no longer configured is unfinished", "-at", at, "-yes")
@@ -115,7 +115,7 @@ func TestSiteWithAFailedRestoreCanBeTakenOutAndPutBack(t *testing.T) {
 			stop()
 
 			putBack()
-			must(t, os.Remove(stateDir+"/marks.json"))
+			testutil.Must(t, os.Remove(stateDir+"/marks.json"))
 			s, _ = serveMachine(t, d.dir)
 			wantRoots(t, s.zeo, "good", "good")
 		})
@@ -130,10 +130,10 @@ func TestRenamingAMirrorDoesNotEndItsUnfinishedRestore(t *testing.T) {
 	p := dialPair(t, s.zeo)[1:]
 	at := p.set(t, 0, "good")[0].String()
 	p.set(t, 0, "bad")
-	must(t, os.WriteFile(marks, []byte("damaged"), 0o600))
+	testutil.Must(t, os.WriteFile(marks, []byte("damaged"), 0o600))
 	d.restoreSite(exitUnknown, "the restore is begun", "-mirror", "2", "-at", at, "-yes")
 	stop()
-	must(t, os.Remove(marks))
+	testutil.Must(t, os.Remove(marks))
 	substitute(t, conf, "<raidstorage 2>", "<raidstorage new>\nstate-dir "+d.dir+"/2-state")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -154,9 +154,9 @@ func TestRestoreInterruptsAWaitingReload(t *testing.T) {
 	p[:1].set(t, 0, "bad")
 	p[1:].set(t, 0, "other")
 	txn, err := p[1].Begin(t.Context(), storage.Meta{})
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = txn.Vote(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	addKey(t, conf, "<raidstorage 2>", "start-quorum 2")
 	var output string
 	wait := background.Go(t.Context(), func(context.Context) {
@@ -169,7 +169,7 @@ func TestRestoreInterruptsAWaitingReload(t *testing.T) {
 	if wait(); !strings.Contains(output, "repeat the reload") {
 		t.Errorf("the reload says: %s", output)
 	}
-	must(t, txn.Abort(t.Context()))
+	testutil.Must(t, txn.Abort(t.Context()))
 	wantRoots(t, s.zeo, "good", "other")
 }
 
@@ -196,16 +196,16 @@ func TestStartWaitsForAllDatabasesAtOnce(t *testing.T) {
 	var listeners []*net.TCPListener
 	for _, mirror := range []string{"1", "2"} {
 		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
-		must(t, err)
+		testutil.Must(t, err)
 		defer l.Close()
 		listeners = append(listeners, l)
 		addKey(t, dir+"/zeo.conf", "<raidstorage "+mirror+">", fmt.Sprintf("open-timeout 1h\n<zeoclient far>\nserver %v\n</zeoclient>", l.Addr()))
 	}
 	defer background.Go(t.Context(), func(ctx context.Context) { runContext(ctx, "serve", "-config", dir+"/zeo.conf", "-admin", "none") })()
 	for _, l := range listeners {
-		must(t, l.SetDeadline(time.Now().Add(time.Minute)))
+		testutil.Must(t, l.SetDeadline(time.Now().Add(time.Minute)))
 		conn, err := l.Accept()
-		must(t, err)
+		testutil.Must(t, err)
 		defer conn.Close()
 	}
 }
@@ -216,13 +216,13 @@ func uploadUses(t *testing.T, address, disk string) bool {
 	c := openMirrorClient(t, address, "1")
 	defer c.Close()
 	oids, err := c.NewOIDs(t.Context(), 1)
-	must(t, err, os.Chtimes(dir, earlier, earlier))
+	testutil.Must(t, err, os.Chtimes(dir, earlier, earlier))
 	_, err = storage.Update(t.Context(), c, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, oids[0], 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader(strings.Repeat("x", 256<<10)))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	info, err := os.Stat(dir)
-	must(t, err)
+	testutil.Must(t, err)
 	return !info.ModTime().Equal(earlier)
 }
 
@@ -239,7 +239,7 @@ func TestUploadsAvoidTheDiskOfADisabledOrMovedBackend(t *testing.T) {
 		t.Error("an upload has used the disabled disk")
 	}
 	runExpecting(t, exitClean, "", "recover", "a", "-wait", "-mirror", "1", "-admin", s.admin)
-	must(t, os.Mkdir(dir+"/new", 0o700))
+	testutil.Must(t, os.Mkdir(dir+"/new", 0o700))
 	substitute(t, dir+"/zeo.conf", "/1a/", "/new/")
 	runExpecting(t, exitClean, "", "reload", "-admin", s.admin)
 	awaitCondition(t, "the move", func() bool {
@@ -274,7 +274,7 @@ func TestHostsAndServersKeepEachOthersUploads(t *testing.T) {
 	addKey(t, dir+"/zeo.conf", "<raidstorage 1>", "temp-dir "+shared)
 	wantUpload := func(want bool, during string, start func()) {
 		upload := shared + "/zeoserver-blob-1"
-		must(t, os.WriteFile(upload, nil, 0o600))
+		testutil.Must(t, os.WriteFile(upload, nil, 0o600))
 		start()
 		if _, err := os.Stat(upload); (err == nil) != want {
 			t.Errorf("the upload exists after the start of %s: %t, want %t", during, err == nil, want)

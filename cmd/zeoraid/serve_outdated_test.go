@@ -7,6 +7,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestOutdatedSiteLeavesItsNeighborReachable(t *testing.T) {
@@ -15,7 +17,7 @@ func TestOutdatedSiteLeavesItsNeighborReachable(t *testing.T) {
 	revert := takeImage(t, d.dir+"/main", d.dir+"/main-state")
 	d.commitBoth(2)
 	revert()
-	must(t, os.WriteFile(d.dir+"/alert", []byte("#!/bin/sh\nenv >>\"$0.log\"\n"), 0o700))
+	testutil.Must(t, os.WriteFile(d.dir+"/alert", []byte("#!/bin/sh\nenv >>\"$0.log\"\n"), 0o700))
 	addKey(t, d.dir+"/zeo.conf", "<raidstorage main>", "on-event "+d.dir+"/alert")
 	s, stop := serveMachine(t, d.dir)
 	awaitCondition(t, "the alert", func() bool {

@@ -42,7 +42,7 @@ func TestRestoreIfMissingResumesAfterItsCopyWasComplete(t *testing.T) {
 	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
 	file := dir + "/a/Data.fs"
 	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", dir+"/a/blobs", archiveDir, file)
-	must(t, os.Rename(file, file+".partial"), os.WriteFile(file+".partial.blob-dir", []byte(dir+"/a/blobs"), 0o600), os.WriteFile(file, []byte("FS30"), 0o600))
+	testutil.Must(t, os.Rename(file, file+".partial"), os.WriteFile(file+".partial.blob-dir", []byte(dir+"/a/blobs"), 0o600), os.WriteFile(file, []byte("FS30"), 0o600))
 	s, _ := serveMachine(t, dir)
 	wantOne(t, s.zeo, archivedOID, tid)
 }
@@ -72,7 +72,7 @@ func TestServerWithoutItsKeyFileKeepsItsArchive(t *testing.T) {
 	s, stop := serveMachine(t, owner)
 	awaitArchived(t, s.admin, commitOne(t, s.zeo, 0))
 	stop()
-	must(t, os.Rename(dir+"/key", dir+"/copied"))
+	testutil.Must(t, os.Rename(dir+"/key", dir+"/copied"))
 	serveMachine(t, owner)
 	wantRefusedStart(t, emptyMachine(t, restoringSection(dir+"/archive", "key-file "+dir+"/copied")), "still runs")
 }
@@ -102,7 +102,7 @@ func TestRestoredBackendFollowsTheUmask(t *testing.T) {
 	defer signalAndWait(t, cmd, syscall.SIGTERM)
 	for path, want := range map[string]os.FileMode{"/a/Data.fs": 0o660, "/a/blobs": 0o770} {
 		info, err := os.Stat(dir + path)
-		if must(t, err); info.Mode().Perm() != want {
+		if testutil.Must(t, err); info.Mode().Perm() != want {
 			t.Errorf("%s has mode %v, want %v", path, info.Mode().Perm(), want)
 		}
 	}
@@ -121,7 +121,7 @@ func TestRestoreIfMissingNeverStartsEmpty(t *testing.T) {
 			t.Parallel()
 			archiveDir, _ := lostServer(t)
 			dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
-			must(t, harm(archiveDir, dir))
+			testutil.Must(t, harm(archiveDir, dir))
 			wantRefusedStart(t, dir, reason)
 		})
 	}
@@ -136,13 +136,13 @@ func TestRestoreIfMissingDoesNotTakeAnUnmountedDiskForALoss(t *testing.T) {
 	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", dir+"/former-blobs", archiveDir, dir+"/former.fs")
 	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
 	former, err := filestorage.Open(t.Context(), dir+"/former.fs", filestorage.Options{BlobDir: dir + "/former-blobs"})
-	must(t, err)
+	testutil.Must(t, err)
 	archiver, err := archive.NewArchiver(archive.Dir(archiveDir), archive.Config{Interval: 10 * time.Millisecond, Replaceable: true,
 		Mounts: []string{dir + "/b"}, FlushTimeout: time.Minute})
-	must(t, err)
+	testutil.Must(t, err)
 	stopped, cancel := context.WithCancel(t.Context())
 	cancel()
-	must(t, archiver.Run(stopped, archive.Source{Storage: former, ID: "former"}), former.Close())
+	testutil.Must(t, archiver.Run(stopped, archive.Source{Storage: former, ID: "former"}), former.Close())
 
 	wantRefusedStart(t, dir, "nothing is mounted at")
 	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
@@ -156,7 +156,7 @@ func TestRestoreIfMissingDoesNotTakeAnUnmountedDiskForALoss(t *testing.T) {
 
 	// With its membership record, the machine waits for its disks.
 	for _, disk := range []string{dir + "/a", dir + "/b"} {
-		must(t, os.Rename(disk, disk+".unmounted"), os.Mkdir(disk, 0o700))
+		testutil.Must(t, os.Rename(disk, disk+".unmounted"), os.Mkdir(disk, 0o700))
 	}
 	addKey(t, dir+"/zeo.conf", "<raidstorage 1>", "open-timeout 1s")
 	expectOutput(t, exitFindings, "not restoring", "serve", "-config", dir+"/zeo.conf", "-admin", "none")
@@ -231,7 +231,7 @@ func replaceLostServer(t *testing.T, timelines int, runbook, again, back []strin
 	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<backup offsite>\nurl %[2]s\ninterval 10ms\n</backup>\n"+
 		"<filestorage first>\npath %[1]s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n</filestorage>\n"+
 		"<filestorage second>\npath %[1]s/var/second/Data.fs\nblob-dir %[1]s/var/second/blobs\n</filestorage>\n</raidstorage>\n", dir, archiveDir)
-	must(t, os.Mkdir("etc", 0o700), os.WriteFile("etc/zeoraid.conf", []byte(conf), 0o600))
+	testutil.Must(t, os.Mkdir("etc", 0o700), os.WriteFile("etc/zeoraid.conf", []byte(conf), 0o600))
 	serve := func(args []string, check func(*server)) {
 		s, end := startServer(t, append(args, "-admin", "127.0.0.1:0")...)
 		runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", s.admin)
@@ -290,12 +290,12 @@ func TestEmptyClusterRestoresItself(t *testing.T) {
 	}
 
 	// An absent host may have the data. Without the archive, leaders then create empty files on each other.
-	must(t, os.Rename(archiveDir, archiveDir+".away"))
+	testutil.Must(t, os.Rename(archiveDir, archiveDir+".away"))
 	one := s.start("one", nil)
 	awaitLog("cannot determine whether backend of-two is empty", one)
 	two := s.start("two", nil)
 	awaitLog("the backup cannot be read", one, two)
-	must(t, os.Rename(archiveDir+".away", archiveDir))
+	testutil.Must(t, os.Rename(archiveDir+".away", archiveDir))
 
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	for _, host := range []string{"one", "two"} {
@@ -314,7 +314,7 @@ func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {
 	addKey(t, s.conf, "<host two>", "never-lead true")
 	// A resync fills an empty file, and a restore replaces it.
 	file, empty := s.dir+"/one/Data.fs", s.dir+"/empty.fs"
-	must(t, os.WriteFile(empty, []byte("FS30"), 0o600), os.Link(empty, file))
+	testutil.Must(t, os.WriteFile(empty, []byte("FS30"), 0o600), os.Link(empty, file))
 	s.start("two", nil)
 	s.start("one", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
@@ -331,7 +331,7 @@ func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
 	text, err := os.ReadFile(s.conf)
 	stale := *s
 	stale.conf = s.dir + "/two.conf"
-	must(t, err, os.WriteFile(stale.conf, text, 0o600))
+	testutil.Must(t, err, os.WriteFile(stale.conf, text, 0o600))
 	addKey(t, s.conf, "<raidstorage 1>", restoringSection(t.TempDir()+"/unmounted", shortClaim))
 	one := s.start("one", nil)
 	awaitCondition(t, "the first attempt to lead", func() bool { return strings.Contains(one.log.String(), "cannot determine") })
@@ -340,9 +340,9 @@ func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
 	one.stop()
 	two.stop()
 	last, err := s.election.Last(t.Context())
-	must(t, err, s.election.Wait(t.Context()))
+	testutil.Must(t, err, s.election.Wait(t.Context()))
 	term, err := s.election.Take(t.Context(), cluster.Host{Name: "observer"}, last.Term)
-	must(t, err)
+	testutil.Must(t, err)
 	if record, err := term.Register("1").Load(t.Context()); err != nil || record.Epoch != 0 {
 		t.Errorf("the cluster has started empty: %+v, %v", record, err)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -36,9 +37,9 @@ func emptyMachine(t *testing.T, section string) string {
 	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n" + section + "\n"
 	for _, name := range []string{"a", "b"} {
 		text += fmt.Sprintf("<filestorage %s>\npath %s/%[1]s/Data.fs\nblob-dir %[2]s/%[1]s/blobs\n</filestorage>\n", name, dir)
-		must(t, os.Mkdir(filepath.Join(dir, name), 0o700))
+		testutil.Must(t, os.Mkdir(filepath.Join(dir, name), 0o700))
 	}
-	must(t, os.WriteFile(dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
+	testutil.Must(t, os.WriteFile(dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
 	return dir
 }
 
@@ -69,7 +70,7 @@ func lostServer(t *testing.T) (archiveDir string, tid storage.TID) {
 	_, err := storage.Update(t.Context(), client(t, s.zeo), storage.Meta{}, func(txn storage.Txn) error {
 		return txn.Store(t.Context(), 0, 0, []byte(storagetest.Pickled("root", archivedOID)))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	tid = commitOne(t, s.zeo, archivedOID)
 	awaitArchived(t, s.admin, tid)
 	stop()
@@ -79,7 +80,7 @@ func lostServer(t *testing.T) (archiveDir string, tid storage.TID) {
 func wantTimelines(t *testing.T, archiveDir string, want int) {
 	t.Helper()
 	a, err := archive.Open(t.Context(), archive.Dir(archiveDir), archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	if all, err := a.Timelines(t.Context()); err != nil || len(all) != want {
 		t.Errorf("want %d timelines: %+v (%v)", want, all, err)
 	}

@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Without rule O4: An operator restores B1 to the time before an accident, and the supervisor starts
@@ -16,7 +18,7 @@ func TestOrdinaryStartLeavesARestoreAlone(t *testing.T) {
 	archiveDir, tid := lostServer(t)
 	dir := emptyMachine(t, "open-timeout 1s")
 	file := dir + "/a/Data.fs"
-	must(t, os.WriteFile(file+".partial", []byte("FS30"), 0o600))
+	testutil.Must(t, os.WriteFile(file+".partial", []byte("FS30"), 0o600))
 	for _, force := range [][]string{nil, {"-force", "a"}} {
 		status, _, errs := runContext(t.Context(), append([]string{"serve", "-config", dir + "/zeo.conf", "-admin", "none"}, force...)...)
 		if _, err := os.Stat(file); status == exitClean || err == nil || !strings.Contains(errs, "unfinished restore") {
@@ -24,7 +26,7 @@ func TestOrdinaryStartLeavesARestoreAlone(t *testing.T) {
 		}
 	}
 	restore := func() {
-		must(t, os.RemoveAll(dir+"/a"), os.Mkdir(dir+"/a", 0o700))
+		testutil.Must(t, os.RemoveAll(dir+"/a"), os.Mkdir(dir+"/a", 0o700))
 		expectOutput(t, exitClean, "copied", "restore", "-at", tid.String(), "-blob-dir", dir+"/a/blobs", archiveDir, file)
 	}
 
@@ -58,12 +60,12 @@ func TestRestoredVolumeWarnsUntilAcknowledged(t *testing.T) {
 	s, stop := serveMachine(t, dir)
 	tid := commitOne(t, s.zeo, 1)
 	stop()
-	must(t, os.CopyFS(snapshot, os.DirFS(dir)))
+	testutil.Must(t, os.CopyFS(snapshot, os.DirFS(dir)))
 	s, stop = serveMachine(t, dir)
 	commitOne(t, s.zeo, 2)
 	stop()
 	for _, name := range []string{"/a", "/1-state"} {
-		must(t, os.RemoveAll(dir+name), os.Rename(snapshot+name, dir+name))
+		testutil.Must(t, os.RemoveAll(dir+name), os.Rename(snapshot+name, dir+name))
 	}
 	for _, acknowledge := range []bool{false, true} {
 		s, stop = serveMachine(t, dir)
@@ -92,7 +94,7 @@ func TestRefusedStartOffersThePreviewOfARecovery(t *testing.T) {
 	stop()
 	conf, err := os.ReadFile(dir + "/zeo.conf")
 	impatient := strings.Replace(string(conf), "open-timeout 1m", "open-timeout 2s", 1)
-	must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(impatient), 0o600), os.Remove(dir+"/b/Data.fs"))
+	testutil.Must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(impatient), 0o600), os.Remove(dir+"/b/Data.fs"))
 	awaitCondition(t, "the hint", func() bool { // on a busy machine, the other backend may time out too
 		status, _, errs := runContext(t.Context(), "serve", "-config", dir+"/zeo.conf", "-admin", "none")
 		t.Logf("status %d\n%s", status, errs)

@@ -19,14 +19,14 @@ import (
 func TestApplicationWithoutAConfigurationMovesIn(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("INSTANCE_HOME", ".")
-	must(t, os.Mkdir("var", 0o700))
+	testutil.Must(t, os.Mkdir("var", 0o700))
 	runExpecting(t, exitUnknown, "cannot be combined", "serve", "-f", "var/app.fs", "-data", "var", "-a", "127.0.0.1:0", "-admin", "none")
 	old, stop := startServer(t, "serve", "-a", "127.0.0.1:0", "-f", "var/app.fs", "--filename=var/two.fs", "-t", "0.5", "-admin", "127.0.0.1:0")
 	readText(t, "var/ZEO.pid")
-	must(t, openMirrorClient(t, old.zeo, "2").Close())
+	testutil.Must(t, openMirrorClient(t, old.zeo, "2").Close())
 	c := openMirrorClient(t, old.zeo, "1")
 	commitRecords(t, c, 0, "owner", "create", map[storage.OID]string{0: linkedRecord("App")})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	stop()
 	old.exitStatus(t)
 
@@ -48,19 +48,19 @@ func TestAddressesAreCheckedWithoutListening(t *testing.T) {
 		return config.CheckAddresses(t.Context(), config.Server{Addresses: []config.Address{a}})
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	defer l.Close()
 	for _, host := range []string{"127.0.0.1", "localhost"} {
 		if err := check(config.Address{Host: host, Port: l.Addr().(*net.TCPAddr).Port}); !errors.Is(err, syscall.EADDRINUSE) {
 			t.Errorf("%s: %v", host, err)
 		}
-		must(t, check(config.Address{Host: host}))
+		testutil.Must(t, check(config.Address{Host: host}))
 	}
 
 	// A socket that has come and gone changes the time of its directory.
 	dir := testutil.ShortDir(t)
 	old := minuteTID(0).Time()
-	must(t, os.Chtimes(dir, old, old), check(config.Address{Path: dir + "/zeo"}))
+	testutil.Must(t, os.Chtimes(dir, old, old), check(config.Address{Path: dir + "/zeo"}))
 	if info, err := os.Stat(dir); err != nil || info.ModTime().Unix() != old.Unix() {
 		t.Errorf("the socket was created (%v)", err)
 	}
@@ -73,7 +73,7 @@ func TestReadingCommandsUseTheNamedConfiguration(t *testing.T) {
 	startServer(t, "serve", "-config", s.conf)
 	c := openMirrorClient(t, s.dir+"/zeo", "1")
 	commitRecords(t, c, 0, "owner", "create", map[storage.OID]string{0: linkedRecord("Site")})
-	must(t, c.Close())
+	testutil.Must(t, c.Close())
 	for command, want := range map[string]string{
 		"check": "is valid", "log": "create", "log " + minuteTID(0).String(): "create", "show": "Site", "show 0x0": "Site",
 		"show mistyped.fs": "no such file", "log mistyped": "no such file", "restore": ": ARCHIVE is missing", "bench": "is missing",

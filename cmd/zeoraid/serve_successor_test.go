@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -35,13 +36,13 @@ func TestReplacedServerRefusesCommitsUntilAnOperatorDecides(t *testing.T) {
 	awaitArchived(t, successor.admin, commitOne(t, successor.zeo, 1))
 	stopSuccessor()
 
-	must(t, os.Rename(archiveDir, archiveDir+".unmounted"))
+	testutil.Must(t, os.Rename(archiveDir, archiveDir+".unmounted"))
 	s, stop = serveMachine(t, former)
 	if err := tryCommit(t, s.zeo, 2); err != nil {
 		t.Errorf("an unreadable archive blocks commits: %v", err)
 	}
 	stop()
-	must(t, os.Rename(archiveDir+".unmounted", archiveDir))
+	testutil.Must(t, os.Rename(archiveDir+".unmounted", archiveDir))
 
 	s, _ = serveMachine(t, former)
 	if err := tryCommit(t, s.zeo, 3); err == nil || !strings.Contains(err.Error(), "has been replaced") {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -19,16 +20,16 @@ func TestLastBackendRebuildsItsIndexAfterTheBackupHasRepairedAnOID(t *testing.T)
 	e.do("reload")
 	e.publish("current")
 	current, err := storage.Load(t.Context(), client(t, e.zeo), exampleNews)
-	must(t, err)
+	testutil.Must(t, err)
 	awaitArchived(t, e.admin, commitOne(t, e.zeo, 0x7000))
 	e.stop()
 
 	path := e.disk(1) + "/Data.fs"
 	header := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(exampleNews)), uint64(current.Serial))
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = f.WriteAt([]byte{1}, int64(strings.Index(readText(t, path), string(header))+5))
-	must(t, err, f.Close(), os.Remove(path+".index"))
+	testutil.Must(t, err, f.Close(), os.Remove(path+".index"))
 	e.start()
 
 	awaitCondition(t, "the current revision", func() bool {

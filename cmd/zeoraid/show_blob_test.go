@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,7 +17,7 @@ import (
 func overwrittenSite(t *testing.T, d string) {
 	type oid = storage.OID
 	s, err := filestorage.Open(t.Context(), d+"/Data.fs", filestorage.Options{BlobDir: d + "/blobs"})
-	must(t, err)
+	testutil.Must(t, err)
 	commitRecords(t, s, 0, "admin", "create", map[oid]string{
 		0: pageRecord("Application", oid(1)),
 		1: pageRecord("Plone", oid(2)),
@@ -35,10 +36,10 @@ func overwrittenSite(t *testing.T, d string) {
 		10: pageRecord("value", "<p>Closed.</p>"),
 	})
 	_, err = storage.Update(t.Context(), s, storage.Meta{TID: minuteTID(50)}, func(txn storage.Txn) error {
-		must(t, storage.StoreBlob(t.Context(), txn, 11, 0, []byte(blobClassRecord), strings.NewReader("another")))
+		testutil.Must(t, storage.StoreBlob(t.Context(), txn, 11, 0, []byte(blobClassRecord), strings.NewReader("another")))
 		return storage.StoreBlob(t.Context(), txn, 9, minuteTID(42), []byte(blobClassRecord), strings.NewReader("blob 50"))
 	})
-	must(t, err, s.Close())
+	testutil.Must(t, err, s.Close())
 }
 
 const reportBlob = "/Plone/report.pdf/file/_blob"
@@ -90,8 +91,8 @@ func TestShowLeavesNoFileUnlessItHasTheRightBlob(t *testing.T) {
 	refuses("never overwritten", d+"/no-source.fs", reportBlob, "-o", file)
 
 	damaged := filepath.Join(d, "blobs", blobdir.File(blobdir.Bushy, 9, minuteTID(50)))
-	must(t, os.Remove(damaged), os.WriteFile(damaged, []byte("blob 5X"), 0o400))
-	must(t, os.Remove(filepath.Join(d, "blobs", blobdir.File(blobdir.Bushy, 5, minuteTID(0)))))
+	testutil.Must(t, os.Remove(damaged), os.WriteFile(damaged, []byte("blob 5X"), 0o400))
+	testutil.Must(t, os.Remove(filepath.Join(d, "blobs", blobdir.File(blobdir.Bushy, 5, minuteTID(0)))))
 	backup := emptyArchive(t, d+"/archive", nil)
 	runCommand(t, "copy", file, backup, blobs, "-allow-missing-blobs")
 	for _, source := range []string{file, backup} {

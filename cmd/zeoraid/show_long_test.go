@@ -41,15 +41,15 @@ func TestShowReadsEverySource(t *testing.T) {
 func TestShowContinuesAfterADamagedRecord(t *testing.T) {
 	t.Parallel()
 	file, s := shownSite(t)
-	must(t, s.Close())
-	must(t, os.Remove(file+".sums")) // they would fail the other records of the block too
-	address := serveFile(t, file)    // first, because it would rebuild its index from the damaged header
+	testutil.Must(t, s.Close())
+	testutil.Must(t, os.Remove(file+".sums")) // they would fail the other records of the block too
+	address := serveFile(t, file)             // first, because it would rebuild its index from the damaged header
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)
-	must(t, err)
+	testutil.Must(t, err)
 	defer f.Close()
 	oid, tid := storage.OID(5).Bytes(), minuteTID(1).Bytes()
 	_, err = f.WriteAt([]byte("damaged"), int64(strings.Index(readText(t, file), string(oid[:])+string(tid[:]))))
-	must(t, err)
+	testutil.Must(t, err)
 	checkShow(t, exitFindings, address+" -all", "oid:0", "oid:1", "oid:2", "oid:3", "{oid:5,error:", "oid:6", "oid:7", "1 record is")
 }
 
@@ -59,8 +59,8 @@ func TestCrashOfShowDoesNotLookLikeCompleteOutput(t *testing.T) {
 	cmd, out, log := start(t, "sh", "-c", `ulimit -c 0 && exec "$@"`, "sh", executable(t), "show", file, "-follow", "-after", minuteTID(2).String())
 	t.Parallel()
 	_, err := out.Read(make([]byte, 1))
-	must(t, err)
-	must(t, cmd.Process.Signal(syscall.SIGQUIT))
+	testutil.Must(t, err)
+	testutil.Must(t, cmd.Process.Signal(syscall.SIGQUIT))
 	if err := cmd.Wait(); cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGABRT {
 		t.Errorf("the command ends with %v, want SIGABRT:\n%s", err, log)
 	}
@@ -69,7 +69,7 @@ func TestCrashOfShowDoesNotLookLikeCompleteOutput(t *testing.T) {
 func TestShowFollowsEverySource(t *testing.T) {
 	t.Parallel()
 	file, s := shownSite(t)
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	address, backup := serveFile(t, file), emptyArchive(t, t.TempDir()+"/archive", nil)
 	runExpecting(t, exitClean, "", "copy", address, backup)
 	link := testutil.NewProxy(t, func(ctx context.Context) (net.Conn, error) { return testutil.Dial(ctx, address) },

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -23,7 +24,7 @@ func TestShowHistoryContinuesThroughEmptyingAndDeletion(t *testing.T) {
 	checkShow(t, exitClean, file+" -changes T5", "changes:[]")
 	checkShow(t, exitUnknown, file+" /page/titel -history", "titel was not found", "hint:")
 	checkShow(t, exitUnknown, file+" /marks/Editor -history", "Editor was not found", "add a position")
-	must(t, s.Pack(t.Context(), storage.PackOptions{Through: minuteTID(2)}))
+	testutil.Must(t, s.Pack(t.Context(), storage.PackOptions{Through: minuteTID(2)}))
 	checkShow(t, exitUnknown, file+" /never -history", "no known history", "was not found", "hint:")
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -47,7 +48,7 @@ func shownSite(t *testing.T) (string, *filestorage.Storage) {
 	type oid = storage.OID
 	file := t.TempDir() + "/Data.fs"
 	s, err := filestorage.Open(t.Context(), file, filestorage.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { s.Close() })
 	const tree, bucket = "BTrees.OOBTree\nOOBTree", "BTrees.OOBTree\nOOBucket"
 	tuple := func(values ...any) opcodes { return container("t", values...) }
@@ -74,7 +75,7 @@ func shownSite(t *testing.T) (string, *filestorage.Storage) {
 	_, err = storage.Update(t.Context(), s, storage.Meta{TID: minuteTID(3)}, func(txn storage.Txn) error {
 		return txn.Delete(t.Context(), 4, minuteTID(0))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	return file, s
 }
 
@@ -162,7 +163,7 @@ func TestShowNamesWhatIsWrongWithARequest(t *testing.T) {
 func TestShowBlamesNoUserForPackedChanges(t *testing.T) {
 	t.Parallel()
 	file, s := shownSite(t)
-	must(t, s.Pack(t.Context(), storage.PackOptions{Through: minuteTID(2)}))
+	testutil.Must(t, s.Pack(t.Context(), storage.PackOptions{Through: minuteTID(2)}))
 	for _, path := range []string{"/page", "/page/title", "/visits"} {
 		checkShow(t, exitClean, file+" -history "+path, "warning: the changes up to T2")
 	}
@@ -216,7 +217,7 @@ func TestShowHistoryFollowsThePathAcrossReplacementsAndGaps(t *testing.T) {
 	_, err := storage.Update(t.Context(), s, storage.Meta{TID: minuteTID(7)}, func(txn storage.Txn) error {
 		return storage.Undo(t.Context(), txn, minuteTID(3))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	for _, path := range []string{"0x4", "0x4/value"} {
 		checkShow(t, exitClean, file+" -history "+path, "tid:T7", "tid:T3", "tid:T0")
 	}

@@ -104,10 +104,10 @@ func TestConfigurationSuppliesTheClientCertificateOfACluster(t *testing.T) {
 	writeText(t, s.dir+"/secret", secret+"\n")
 	section := config.Server{Addresses: []config.Address{{Path: s.dir + "/tls"}}, ClientCertificates: true, Secrets: []string{secret}}
 	listeners, err := section.Listen(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	site := siteWithDeletedFolder(t, s.dir+"/a.fs", s.dir+"/a")
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"main": site}})
-	must(t, err)
+	testutil.Must(t, err)
 	defer background.Go(t.Context(), func(context.Context) { server.Serve(listeners[0]) })()
 	defer server.Close()
 
@@ -115,6 +115,6 @@ func TestConfigurationSuppliesTheClientCertificateOfACluster(t *testing.T) {
 	text := strings.Replace(readText(t, s.conf), "/zeo\n", "/tls\nclient-certificates true\n", 1)
 	writeText(t, s.conf, text+s.expand("<cluster>\nsecret-file DIR/secret\n</cluster>\n"))
 	s.expect(exitClean, "chiefeditor", "log -config CONF -mirror main")
-	must(t, os.Remove(s.dir+"/secret"))
+	testutil.Must(t, os.Remove(s.dir+"/secret"))
 	s.expect(exitUnknown, "who can read the secret-file", "log -config CONF -mirror main")
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -22,7 +23,7 @@ import (
 func writesBelow(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
-	must(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+	testutil.Must(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
 		if err == nil {
 			all[path] = fmt.Sprint(info.Size(), info.ModTime())
 		}
@@ -37,7 +38,7 @@ func TestManualRefreshesStagingWithoutTouchingTheArchive(t *testing.T) {
 	root := production.root
 	staging := &exampleServer{t: t, root: root, conf: root + "/srv/staging/zeoraid.conf"}
 	staging.replace = []string{"127.0.0.1:8110", root + "/zeo", "127.0.0.1:8190", root + "/admin"}
-	must(t, os.Mkdir(root+"/srv/staging", 0o700))
+	testutil.Must(t, os.Mkdir(root+"/srv/staging", 0o700))
 	writeText(t, staging.conf, staging.localize(manual.Find(t, "setups/staging.md", "<raidstorage 1>").Text))
 	refresh := manual.Find(t, "setups/staging.md", "-from /mnt/backup/site")
 
@@ -73,7 +74,7 @@ func TestManualMakesADevelopmentCopyWithoutBlobs(t *testing.T) {
 	e := newArchivedExample(t, "key-file /etc/zeoraid/backup.key")
 	e.follow(manual.Find(t, "setups/staging.md", "-no-blobs"), exitClean)
 	dev, err := filestorage.Open(t.Context(), e.root+"/srv/dev/Data.fs", filestorage.Options{BlobDir: e.root + "/srv/dev/blobs"})
-	must(t, err)
+	testutil.Must(t, err)
 	defer dev.Close()
 	if _, err := dev.OpenBlob(t.Context(), exampleLogo, minuteTID(0)); !errors.As(err, new(*storage.NotFoundError)) {
 		t.Errorf("opening a blob that was left out: %v", err)

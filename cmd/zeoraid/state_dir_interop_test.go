@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // shutDown makes the ext4 file system at dir fail all access, as after the loss of its device.
@@ -43,17 +44,17 @@ func replaceRealDisk(t *testing.T, fail func(dir string) error) {
 	old, replacement := disktest.New(t, "ext4", 64<<20), disktest.New(t, "ext4", 64<<20)
 	e := newRunbookSite(t)
 	point := e.root + "/mnt/disk2"
-	mount := func(d *disktest.Disk) { must(t, unix.Mount(d.Dir, point, "", unix.MS_BIND, "")) }
-	must(t, os.Rename(point, point+".first"), os.Mkdir(point, 0o755))
+	mount := func(d *disktest.Disk) { testutil.Must(t, unix.Mount(d.Dir, point, "", unix.MS_BIND, "")) }
+	testutil.Must(t, os.Rename(point, point+".first"), os.Mkdir(point, 0o755))
 	mount(old)
 	t.Cleanup(func() { unix.Unmount(point, unix.MNT_DETACH) })
-	must(t, os.MkdirAll(e.dir("catalog", 2), 0o700))
+	testutil.Must(t, os.MkdirAll(e.dir("catalog", 2), 0o700))
 	e.serveWithStateOnDisk2()
 	e.each("recover", "-wait", "second")
 
-	must(t, fail(point))
+	testutil.Must(t, fail(point))
 	e.wantNoCommits() // the failure of a backend cannot be recorded
-	must(t, unix.Unmount(point, unix.MNT_DETACH))
+	testutil.Must(t, unix.Unmount(point, unix.MNT_DETACH))
 	e.awaitDetails("the disk that was mounted at " + point + " is missing; ")
 	e.awaitDetails("state-dir-lost")
 	e.wantNoCommits()
@@ -74,11 +75,11 @@ func TestRunbooksFillTheWrongDiskIfNoneIsMounted(t *testing.T) {
 	for i, disk := range []*disktest.Disk{old, nil, replacement} {
 		s.followEach(manual.Find(t, "guide/runbooks.md", "Replace the disk > zeoraid disable second"))
 		if i == 1 {
-			must(t, unix.Unmount(point, unix.MNT_DETACH))
+			testutil.Must(t, unix.Unmount(point, unix.MNT_DETACH))
 		}
-		must(t, os.RemoveAll(s.disk(2)))
+		testutil.Must(t, os.RemoveAll(s.disk(2)))
 		if disk != nil {
-			must(t, unix.Mount(disk.Dir, point, "", unix.MS_BIND, ""))
+			testutil.Must(t, unix.Mount(disk.Dir, point, "", unix.MS_BIND, ""))
 		}
 		if status, out := s.terminal(confirm); (status == exitClean) != (disk != nil) {
 			t.Fatalf("disk %d: %s exits with %d:\n%s", i, confirm, status, out)
@@ -90,7 +91,7 @@ func TestRunbooksFillTheWrongDiskIfNoneIsMounted(t *testing.T) {
 		s.wantWithout("first", title)
 		for _, mirror := range runbookMirrors() {
 			var system, file unix.Stat_t
-			must(t, unix.Stat(s.root, &system), unix.Stat(s.dir(mirror, 2)+"/Data.fs", &file))
+			testutil.Must(t, unix.Stat(s.root, &system), unix.Stat(s.dir(mirror, 2)+"/Data.fs", &file))
 			if onSystemDisk := file.Dev == system.Dev; onSystemDisk != (disk == nil) {
 				t.Errorf("disk %d: mirror %s is on the system disk: %t", i, mirror, onSystemDisk)
 			}
@@ -100,14 +101,14 @@ func TestRunbooksFillTheWrongDiskIfNoneIsMounted(t *testing.T) {
 
 func TestStateDirectoryOfRootNeedsAChown(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(dir+"/log", nil, 0o600))
+	testutil.Must(t, os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(dir+"/log", nil, 0o600))
 	path, state := runnerFile(t, dir, "user nobody"), dir+"/state"
 	cmd, out, log := start(t, executable(t), "serve", "-config", path, "-admin", "127.0.0.1:0")
 	s := &server{log: log, exit: make(chan int, 1)}
 	s.await(t, out)
 	defer signalAndWait(t, cmd, syscall.SIGTERM)
 	record := readText(t, state+"/membership.json")
-	must(t, os.Rename(state, state+".old"), os.Mkdir(state, 0o755))
+	testutil.Must(t, os.Rename(state, state+".old"), os.Mkdir(state, 0o755))
 	var command string
 	awaitCondition(t, "a command in the details", func() (found bool) {
 		_, out, _ := runCommand(t, "details", "-admin", s.admin)
@@ -115,7 +116,7 @@ func TestStateDirectoryOfRootNeedsAChown(t *testing.T) {
 		return found
 	})
 	command, _, _ = strings.Cut(command, "\n")
-	must(t, exec.Command("sh", "-c", "mkdir"+command).Run())
+	testutil.Must(t, exec.Command("sh", "-c", "mkdir"+command).Run())
 	commitOne(t, s.zeo, 1)
 	if readText(t, state+"/membership.json") != record {
 		t.Error("the record has changed")

@@ -21,7 +21,7 @@ func (s runbookSite) serveWithStateOnDisk2() {
 		section, archive := "<raidstorage "+mirror+">", s.root+"/archive-"+mirror
 		s.edit(section, section+"\n<backup offsite>\nurl "+archive+"\ninterval 10ms\n</backup>")
 		expectOutput(s.t, exitClean, "created", "backup", "init", archive)
-		must(s.t, os.Remove(s.dir(mirror, 1)+"/Data.fs.notes")) // the new state directory has not been lost
+		testutil.Must(s.t, os.Remove(s.dir(mirror, 1)+"/Data.fs.notes")) // the new state directory has not been lost
 	}
 	s.start()
 	s.awaitBackups()
@@ -56,20 +56,20 @@ func TestRunbooksReplaceTheDiskOfTheStateDirectory(t *testing.T) {
 	s := newRunbookSite(t)
 	s.serveWithStateOnDisk2()
 	disk := s.root + "/mnt/disk2"
-	must(t, os.Rename(disk, s.root+"/old"), os.WriteFile(disk, nil, 0o600)) // nothing can be created below a file
+	testutil.Must(t, os.Rename(disk, s.root+"/old"), os.WriteFile(disk, nil, 0o600)) // nothing can be created below a file
 	s.awaitDetails("state-dir-lost")
 	s.wantNoCommits() // the failure of a backend cannot be recorded
 	status, _, text := runCommand(t, "disable", "second", "-mirror", "1", "-mirror", "catalog", "-config", s.conf)
 	if status == exitClean || !strings.Contains(text, "state directory") {
 		t.Fatalf("disable: exit status %d: %s", status, text)
 	}
-	must(t, os.Remove(disk), os.MkdirAll(disk, 0o755))
+	testutil.Must(t, os.Remove(disk), os.MkdirAll(disk, 0o755))
 	s.finishReplacingDisk2()
 
 	// The server is restarted with the new disk, and so without the directories.
 	s.stop()
 	s.editAll("free-space-warning off", "free-space-warning off\nopen-timeout 1s")
-	must(t, os.RemoveAll(disk), os.MkdirAll(s.dir("catalog", 2), 0o700))
+	testutil.Must(t, os.RemoveAll(disk), os.MkdirAll(s.dir("catalog", 2), 0o700))
 	runExpecting(t, exitFindings, "shows that the mirror has run before", "serve", "-config", s.conf, "-admin", "none")
 	s.editAll("\nopen-timeout 1s", "")
 	force := manual.Find(t, "guide/runbooks.md", "-force 1/first")
@@ -99,7 +99,7 @@ func TestServerRecreatesTheStateOfAllSitesBeforeItStops(t *testing.T) {
 	s, stop := startServer(t, "serve", "-config", dir+"/zeo.conf", "-admin", "127.0.0.1:0")
 	commitTo(t, s.zeo, "shop", 1) // which reserves tids, and so looks at the directory
 	commitTo(t, s.zeo, "wiki", 1)
-	must(t, os.Rename(dir+"/disk", dir+"/old"), os.Mkdir(dir+"/disk", 0o700))
+	testutil.Must(t, os.Rename(dir+"/disk", dir+"/old"), os.Mkdir(dir+"/disk", 0o700))
 	stop()
 	s.exitStatus(t)
 	for _, site := range []string{"shop", "wiki"} {
@@ -125,7 +125,7 @@ func TestVerifyReportsDamagedNotesThatTheServerCannotRewrite(t *testing.T) {
 		awaitStatusText(t, s, exitRecovering, notes)
 		runExpecting(t, exitRecovering, "delete "+notes, "details", "-admin", s.admin)
 	}
-	must(t, os.Remove(notes))
+	testutil.Must(t, os.Remove(notes))
 	runExpecting(t, exitClean, "", "verify", "-admin", s.admin)
 	awaitStatusText(t, s, exitClean, "optimal")
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,12 +22,12 @@ func (e *exampleServer) logoFile(disk int, minute int) string {
 func (e *exampleServer) damageNews() {
 	path := e.disk(2) + "/Data.fs"
 	e.stop()
-	must(e.t, os.Remove(path+".sums"))
+	testutil.Must(e.t, os.Remove(path+".sums"))
 	e.start()
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	must(e.t, err)
+	testutil.Must(e.t, err)
 	_, err = f.WriteAt([]byte("!"), int64(strings.LastIndex(readText(e.t, path), " text")))
-	must(e.t, err, f.Close())
+	testutil.Must(e.t, err, f.Close())
 }
 
 func TestVerifyingManualRepairsDamage(t *testing.T) {
@@ -57,7 +58,7 @@ func TestVerifyingManualRepairsDamage(t *testing.T) {
 func TestVerifyingManualRestoresLostBlobs(t *testing.T) {
 	e := newExampleServer(t)
 	content := readText(t, e.logoFile(1, 0))
-	lose := func() { must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0))) }
+	lose := func() { testutil.Must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0))) }
 	wantRestored := func() {
 		t.Helper()
 		if got := readText(t, e.logoFile(2, 0)); got != content {
@@ -94,7 +95,7 @@ func TestVerifyingManualReplacesABlob(t *testing.T) {
 	runExpecting(t, exitFindings, "replaced on purpose", "verify", "-blobs", "-repair", "-config", e.conf)
 	e.follow(manual.Find(t, "reference/damage.md", "Replace a blob > zeoraid verify"), exitClean)
 
-	must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0)))
+	testutil.Must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0)))
 	e.do("verify", "-blobs", "-repair")
 	if got := readText(t, e.logoFile(2, 0)); got != "[redacted]" {
 		t.Errorf("the backup has restored %q", got)
@@ -110,7 +111,7 @@ func TestVerifyingManualAcceptsDamageOnEveryBackend(t *testing.T) {
 	for _, disk := range []int{1, 2} {
 		path := e.disk(disk) + "/Data.fs"
 		writeText(t, path, strings.Replace(readText(t, path), "intact", "broken", 1))
-		must(t, os.Remove(e.logoFile(disk, 0)))
+		testutil.Must(t, os.Remove(e.logoFile(disk, 0)))
 		writeText(t, e.logoFile(disk, 0), logo)
 	}
 	e.start()

@@ -20,7 +20,7 @@ func TestCommandsRefuseTheServerOfAnotherFile(t *testing.T) {
 	last := commitOne(t, s.zeo, 2)
 	end()
 	s.exitStatus(t)
-	must(t, os.CopyFS(staging, os.DirFS(live)))
+	testutil.Must(t, os.CopyFS(staging, os.DirFS(live)))
 	s, _ = startServer(t, "serve", "-config", conf)
 	other, beside := writeBackupConfig(t, staging, ""), live+"/staging.conf"
 	writeText(t, other, readText(t, other)+section)
@@ -70,9 +70,9 @@ func TestRestoreTakesTheStateDirectoryOnlyOfALostSite(t *testing.T) {
 	commitOne(t, s.zeo, 2)
 	end()
 	s.exitStatus(t)
-	must(t, os.CopyFS(dir+"/new", os.DirFS(dir+"/disk")))
+	testutil.Must(t, os.CopyFS(dir+"/new", os.DirFS(dir+"/disk")))
 	runExpecting(t, exitUnknown, "both have the state directory", restore...)
-	must(t, os.RemoveAll(dir+"/disk"))
+	testutil.Must(t, os.RemoveAll(dir+"/disk"))
 	runExpecting(t, exitClean, "prepared", append(restore, "-yes")...)
 }
 
@@ -80,7 +80,7 @@ func TestRestoreThroughALinkDoesNotMissTheServer(t *testing.T) {
 	t.Parallel()
 	for _, servesLink := range []bool{false, true} {
 		conf, link := writeBackupConfig(t, t.TempDir(), ""), t.TempDir()+"/zeo.conf"
-		must(t, os.Symlink(conf, link))
+		testutil.Must(t, os.Symlink(conf, link))
 		served := conf
 		if servesLink {
 			served = link

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -59,10 +60,10 @@ func (l *adoptionListing) afterSteadyVerification() {
 	for name, steady := range map[string]bool{"verified, steady": true, "verified, not steady": false} {
 		b := l.open(unsummedFiles(t), nil)
 		objects, err := b.s.(inventory.Taker).TakeInventory(heal.Direct(ctx), 100)
-		must(t, err)
+		testutil.Must(t, err)
 		request := inventory.DigestRequest{Through: 400, Limit: inventory.Limit{Bytes: 1 << 20, Time: time.Hour}}
 		_, err = objects.(inventory.Digester).Digest(heal.Direct(ctx), request)
-		must(t, err)
+		testutil.Must(t, err)
 		objects.Close()
 		flipBit(t, b.dir+"/Data.fs", "padding")
 		b.complete(name, adoptVerified(sumkeeper.Verification{Through: 400, Agreed: true, Blobs: true, Steady: steady}))
@@ -133,7 +134,7 @@ func (l *adoptionListing) confirmCopy() {
 	target.listState("mark target")
 	copyBytes(t, target.s, source.s)
 	prefix, err := target.s.(native.ByteCopier).Prefix(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	other := prefix
 	other.Digest[0]++
 	try := func(b *adopter, name string, a sumsCall) {
@@ -189,7 +190,7 @@ func (l *adoptionListing) open(dir string, peer heal.Source) *adopter {
 func (b *adopter) adopt(a sumsCall, cursor int64) adopted {
 	b.t.Helper()
 	reply, err := a(b.t.Context(), b.s.(sumkeeper.Keeper), cursor)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	return reply
 }
 
@@ -230,7 +231,7 @@ func (b *adopter) completeFrom(step string, a sumsCall, cursor int64) {
 func (b *adopter) listState(step string) {
 	b.t.Helper()
 	c, err := b.s.(sumkeeper.Keeper).Coverage(b.t.Context())
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	b.add(step, "then %d of %d bytes have sums", c.Covered, c.Bytes)
 	b.add(step, "then uncompared %v, rewritten %v, bare %v, bare blobs %v", c.UncomparedImport, c.Rewritten, c.OpenedWithoutSums, c.OpenedWithoutBlobSums)
 	listed := b.adopt(listBlobs(sumkeeper.BlobRange{Through: 400}), 0)
@@ -282,7 +283,7 @@ func writeLog(t *testing.T, dir string, blobs ...string) {
 	t.Helper()
 	ctx := t.Context()
 	s, err := filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs", Durability: filestorage.NoSync})
-	must(t, err)
+	testutil.Must(t, err)
 	storagetest.Transact(t, s, raidstorage.Meta{TID: 100}, func(txn raidstorage.Txn) error {
 		return txn.Store(ctx, 0, 0, []byte(storagetest.Pickled(strings.Repeat("padding ", 5000), 1, 2, 3)))
 	})
@@ -292,7 +293,7 @@ func writeLog(t *testing.T, dir string, blobs ...string) {
 			return txn.(raidstorage.BlobTxn).StoreBlob(ctx, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(text))
 		})
 	}
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 }
 
 // blobTID returns the transaction in which writeLog stores the blob of an object.
@@ -302,8 +303,8 @@ func blobTID(oid raidstorage.OID) raidstorage.TID { return raidstorage.TID(100 +
 func setBlob(t *testing.T, dir string, oid raidstorage.OID, text string) {
 	t.Helper()
 	path := dir + "/blobs/" + blobdir.File("bushy", oid, blobTID(oid))
-	must(t, os.Remove(path))
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	testutil.Must(t, os.Remove(path))
+	testutil.Must(t, os.WriteFile(path, []byte(text), 0o600))
 }
 
 // summedFiles returns a directory with a log, three blobs, and their sums.
@@ -327,7 +328,7 @@ func rewrittenFiles(t *testing.T) string {
 	t.Helper()
 	dir, shorter := summedFiles(t), t.TempDir()
 	writeLog(t, shorter, "blob 1", "blob 2")
-	must(t, os.Rename(shorter+"/Data.fs", dir+"/Data.fs"))
+	testutil.Must(t, os.Rename(shorter+"/Data.fs", dir+"/Data.fs"))
 	removeAll(t, dir+"/blobs/"+blobdir.File("bushy", 3, blobTID(3)))
 	return dir
 }
@@ -336,8 +337,8 @@ func rewrittenFiles(t *testing.T) string {
 func removeAll(t *testing.T, pattern string) {
 	t.Helper()
 	paths, err := filepath.Glob(pattern)
-	must(t, err)
+	testutil.Must(t, err)
 	for _, path := range paths {
-		must(t, os.RemoveAll(path))
+		testutil.Must(t, os.RemoveAll(path))
 	}
 }

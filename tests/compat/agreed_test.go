@@ -13,6 +13,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const agreedKey = "/zeoraid/main/mirrors/@cluster/notes/configuration"
@@ -27,7 +29,7 @@ func TestAgreedConfiguration(t *testing.T) {
 	for _, fixture := range released(t, "agreed") {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			c := newCluster(t, build(t))
-			must(t, os.CopyFS(c.dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(c.dir, os.DirFS(fixture)))
 			c.readdress()
 			before := agreedVersion(t, c.restoreKeys())
 			c.start()
@@ -68,7 +70,7 @@ func makeAgreed(t *testing.T, to string) {
 	}
 	c.save(to)
 	addresses, err := json.MarshalIndent(c.address, "", "  ")
-	must(t, err)
+	testutil.Must(t, err)
 	writeListing(t, filepath.Join(to, "addresses.json"), []string{string(addresses)})
 }
 
@@ -88,15 +90,15 @@ func (c *testCluster) readdress() {
 	replace := func(word []byte) []byte { return []byte(cmp.Or(words[string(word)], string(word))) }
 	read := func(path string) []byte {
 		text, err := os.ReadFile(filepath.Join(c.dir, path))
-		must(c.t, err)
+		testutil.Must(c.t, err)
 		return regexp.MustCompile(`[\w.]+`).ReplaceAllFunc(text, replace)
 	}
-	must(c.t, os.WriteFile(filepath.Join(c.dir, "etcd.json"), read("etcd.json"), 0o600))
+	testutil.Must(c.t, os.WriteFile(filepath.Join(c.dir, "etcd.json"), read("etcd.json"), 0o600))
 	for _, host := range hostNames {
 		var seen struct{ Record json.RawMessage }
 		var record bytes.Buffer
-		must(c.t, json.Unmarshal(read(host+"/state/seen.json"), &seen))
-		must(c.t, json.Compact(&record, seen.Record))
+		testutil.Must(c.t, json.Unmarshal(read(host+"/state/seen.json"), &seen))
+		testutil.Must(c.t, json.Compact(&record, seen.Record))
 		text := fmt.Sprintf(`{"sha256": "%x", "record": %s}`, sha256.Sum256(record.Bytes()), &record)
 		writeListing(c.t, filepath.Join(c.dir, host, "state/seen.json"), []string{text})
 	}

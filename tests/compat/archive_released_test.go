@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -31,12 +32,12 @@ type backedUpSite struct {
 func newBackedUpSite(t *testing.T) *backedUpSite {
 	t.Parallel()
 	path, err := exec.CommandContext(t.Context(), "../../.ci/released", withoutGenerations).Output()
-	must(t, err)
+	testutil.Must(t, err)
 	s := &backedUpSite{testServer: newServer(t), released: strings.TrimSpace(string(path))}
 	conf := []string{"<raidstorage main>", "state-dir " + s.dir + "/state", "free-space-warning off", "<backup local>", "url " + s.dir + "/archive", "interval 10ms", "</backup>"}
 	for _, name := range []string{"a", "b"} {
 		dir := s.dir + "/" + name
-		must(t, os.Mkdir(dir, 0o700))
+		testutil.Must(t, os.Mkdir(dir, 0o700))
 		conf = append(conf, "<filestorage "+name+">", "path "+dir+"/Data.fs", "blob-dir "+dir+"/blobs", "</filestorage>")
 	}
 	s.configure(append(conf, "</raidstorage>"))
@@ -45,30 +46,30 @@ func newBackedUpSite(t *testing.T) *backedUpSite {
 	db := openFile(t, s.dir+"/a")
 	s.blobs = storagetest.Transact(t, db, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 		for i, text := range []string{"contract", "invoice", "deleted attachment"} {
-			must(t, storage.StoreBlob(t.Context(), txn, raidstorage.OID(i+1), 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(text)))
+			testutil.Must(t, storage.StoreBlob(t.Context(), txn, raidstorage.OID(i+1), 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(text)))
 		}
 		return nil
 	})
 	packed := storagetest.Commit(t, db, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)})
 	storagetest.Commit(t, db, map[raidstorage.OID]string{0: storagetest.Pickled("old class", 1, 2)})
 	storagetest.Commit(t, db, map[raidstorage.OID]string{0: storagetest.Pickled("latest", 1, 2)})
-	must(t, db.Close())
-	must(t, os.CopyFS(s.dir+"/unpacked", os.DirFS(s.dir+"/a")))
+	testutil.Must(t, db.Close())
+	testutil.Must(t, os.CopyFS(s.dir+"/unpacked", os.DirFS(s.dir+"/a")))
 	db = openFile(t, s.dir+"/a")
-	must(t, db.Pack(t.Context(), raidstorage.PackOptions{Through: packed, GC: true}))
-	must(t, db.Close())
+	testutil.Must(t, db.Pack(t.Context(), raidstorage.PackOptions{Through: packed, GC: true}))
+	testutil.Must(t, db.Close())
 	return s
 }
 
 func (s *backedUpSite) glob(pattern string) []string {
 	paths, err := filepath.Glob(s.dir + "/" + pattern)
-	must(s.t, err)
+	testutil.Must(s.t, err)
 	return paths
 }
 
 func (s *backedUpSite) remove(pattern string) {
 	for _, path := range s.glob(pattern) {
-		must(s.t, os.RemoveAll(path))
+		testutil.Must(s.t, os.RemoveAll(path))
 	}
 }
 
@@ -102,7 +103,7 @@ func (s *backedUpSite) restores(path string, want ...string) {
 	dir := s.t.TempDir()
 	s.run(path, "restore", s.dir+"/archive", dir+"/Data.fs", "-blob-dir", dir+"/blobs")
 	log, err := os.ReadFile(dir + "/Data.fs")
-	must(s.t, err)
+	testutil.Must(s.t, err)
 	all := string(log) + strings.Join(contents(s.t, openFile(s.t, dir)), "\n")
 	texts := []string{"new class", "contract", "SIGNED CONTRACT", "invoice", "invoiXe", "deleted attachment"}
 	if got := slices.DeleteFunc(texts, func(text string) bool { return !strings.Contains(all, text) }); !slices.Equal(got, want) {
@@ -128,21 +129,21 @@ func (s *backedUpSite) convert() {
 	t, dir := s.t, s.t.TempDir()
 	from, to := openFile(t, s.dir+"/a"), openFile(t, dir)
 	for txn, err := range from.Iterate(t.Context(), 0, raidstorage.MaxTID) {
-		must(t, err)
+		testutil.Must(t, err)
 		storagetest.Transact(t, to, txn.Meta, func(copied raidstorage.Txn) error {
 			for r, err := range txn.Records {
-				must(t, err)
+				testutil.Must(t, err)
 				r.Data = bytes.ReplaceAll(r.Data, []byte("old class"), []byte("new class"))
-				must(t, copied.Restore(t.Context(), r))
+				testutil.Must(t, copied.Restore(t.Context(), r))
 			}
 			return nil
 		})
 	}
-	must(t, from.Close())
-	must(t, to.Close())
+	testutil.Must(t, from.Close())
+	testutil.Must(t, to.Close())
 	for _, name := range []string{"a", "b"} {
 		s.remove(name)
-		must(t, os.CopyFS(s.dir+"/"+name, os.DirFS(dir)))
+		testutil.Must(t, os.CopyFS(s.dir+"/"+name, os.DirFS(dir)))
 		s.remove(name + "/Data.fs.*")
 		s.setBlob(name, 1, "SIGNED CONTRACT")
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -53,7 +54,7 @@ func TestArchive(t *testing.T) {
 			a.restore(contents(t, source))
 
 			// Expiry keeps the objects that are still needed, however old they are.
-			must(t, filepath.WalkDir(a.dir, func(path string, _ fs.DirEntry, _ error) error {
+			testutil.Must(t, filepath.WalkDir(a.dir, func(path string, _ fs.DirEntry, _ error) error {
 				return os.Chtimes(path, time.Time{}, time.Now().AddDate(-1, 0, 0))
 			}))
 			a.run("backup", "expire", a.dir, "-retention", "1h")
@@ -72,7 +73,7 @@ func TestArchivedDamageIsReported(t *testing.T) {
 	}
 	for _, fixture := range released(t, "damage/c") {
 		backend, dir := t.TempDir(), t.TempDir()
-		must(t, os.CopyFS(backend, os.DirFS(fixture)))
+		testutil.Must(t, os.CopyFS(backend, os.DirFS(fixture)))
 		mustRun(t, "backup", "init", dir)
 		syncArchive(t, newArchiver(t, dir, archive.Options{}), openFile(t, backend))
 		marked := listing(t, fixture+"/../damaged.txt")[0]
@@ -96,7 +97,7 @@ func TestUndecidedTimeline(t *testing.T) {
 
 			// A pack would explain the loss, so that only the release's list shows it.
 			last := storagetest.Commit(t, source, map[raidstorage.OID]string{0: storagetest.Pickled("new")})
-			must(t, source.Pack(t.Context(), raidstorage.PackOptions{Through: last}))
+			testutil.Must(t, source.Pack(t.Context(), raidstorage.PackOptions{Through: last}))
 			ar := newArchiver(t, a.dir, a.opts)
 			syncArchive(t, ar, source)
 			status := ar.Status()
@@ -111,14 +112,14 @@ func TestUndecidedTimeline(t *testing.T) {
 // makeUndecided archives a database, and then a copy that lacks its last commit.
 func makeUndecided(t *testing.T, to string) {
 	t.Helper()
-	must(t, os.RemoveAll(to))
+	testutil.Must(t, os.RemoveAll(to))
 	_, err := archive.Init(t.Context(), archive.Dir(to+"/archive"), archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	dir, image := t.TempDir(), t.TempDir()
 	s := openFile(t, dir)
 	commit := func(text string) { storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled(text)}) }
 	commit("kept")
-	must(t, os.CopyFS(image, os.DirFS(dir)))
+	testutil.Must(t, os.CopyFS(image, os.DirFS(dir)))
 	ar := newArchiver(t, to+"/archive", archive.Options{})
 	syncArchive(t, ar, s)
 	commit("lost")
@@ -152,13 +153,13 @@ type testArchive struct {
 func copyArchive(t *testing.T, fixture string) *testArchive {
 	t.Helper()
 	a := &testArchive{t: t, dir: t.TempDir()}
-	must(t, os.CopyFS(a.dir, os.DirFS(fixture)))
+	testutil.Must(t, os.CopyFS(a.dir, os.DirFS(fixture)))
 	if filepath.Base(fixture) == "encrypted" {
 		var err error
 		a.opts.Key, err = os.ReadFile(fixture + ".key")
-		must(t, err)
+		testutil.Must(t, err)
 		a.flags = []string{"-key-file", filepath.Join(t.TempDir(), "key")}
-		must(t, os.WriteFile(a.flags[1], a.opts.Key, 0o600))
+		testutil.Must(t, os.WriteFile(a.flags[1], a.opts.Key, 0o600))
 	}
 	return a
 }
@@ -184,7 +185,7 @@ func (a *testArchive) restore(want []string, flags ...string) *filestorage.Stora
 func (a *testArchive) timeline() archive.Timeline {
 	a.t.Helper()
 	opened, err := archive.Open(a.t.Context(), archive.Dir(a.dir), a.opts)
-	must(a.t, err)
+	testutil.Must(a.t, err)
 	all, err := opened.Timelines(a.t.Context())
 	if err != nil || len(all) != 1 || len(all[0].Ranges) == 0 {
 		a.t.Fatalf("timelines %+v, %v", all, err)
@@ -195,21 +196,21 @@ func (a *testArchive) timeline() archive.Timeline {
 func newArchiver(t *testing.T, dir string, opts archive.Options) *archive.Archiver {
 	t.Helper()
 	ar, err := archive.NewArchiver(archive.Dir(dir), archive.Config{Options: opts})
-	must(t, err)
+	testutil.Must(t, err)
 	return ar
 }
 
 func syncArchive(t *testing.T, ar *archive.Archiver, s raidstorage.Storage) {
 	t.Helper()
-	must(t, ar.Sync(t.Context(), archive.Source{Storage: s, ID: archivedID, Host: "one"}))
+	testutil.Must(t, ar.Sync(t.Context(), archive.Source{Storage: s, ID: archivedID, Host: "one"}))
 }
 
 // makeArchives writes a plain and an encrypted archive of one database.
 func makeArchives(t *testing.T, to string) {
 	t.Helper()
-	must(t, os.RemoveAll(to))
+	testutil.Must(t, os.RemoveAll(to))
 	key, _, err := archive.GenerateKey()
-	must(t, err)
+	testutil.Must(t, err)
 	writeListing(t, filepath.Join(to, "encrypted.key"), []string{"# This key protects only test data.", strings.TrimSpace(string(key))})
 	all := map[string]archive.Options{filepath.Join(to, "plain"): {}, filepath.Join(to, "encrypted"): {Key: key}}
 	s := openFile(t, t.TempDir())
@@ -217,23 +218,23 @@ func makeArchives(t *testing.T, to string) {
 	fill(t, s, func() {
 		for dir, opts := range all {
 			a, err := archive.Init(t.Context(), archive.Dir(dir), opts)
-			must(t, err)
+			testutil.Must(t, err)
 			first = append(first, newArchiver(t, dir, opts))
 			syncArchive(t, first[len(first)-1], s)
 			_, err = a.Verify(t.Context(), archive.VerifyOptions{})
-			must(t, err)
+			testutil.Must(t, err)
 		}
 	})
 	for _, ar := range first {
 		syncArchive(t, ar, s)
 	}
 	txn, err := s.Begin(t.Context(), raidstorage.Meta{User: []byte("\xff"), Description: []byte("second run: ü"), Extension: []byte("\x80\x03}X\x01\x00\x00\x00kK\x07s.")})
-	must(t, err)
-	must(t, txn.Store(t.Context(), 5, 0, []byte(storagetest.Pickled("five"))))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(t.Context(), 5, 0, []byte(storagetest.Pickled("five"))))
 	_, err = txn.Vote(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = txn.Finish(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	for dir, opts := range all {
 		syncArchive(t, newArchiver(t, dir, opts), s)
 	}

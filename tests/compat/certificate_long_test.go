@@ -45,7 +45,7 @@ func TestLimitedCertificates(t *testing.T) {
 
 	settings := config.Server{Addresses: []config.Address{{Path: testutil.ShortDir(t) + "/zeo"}}, ClientCertificates: true, Secrets: secrets}
 	listeners, err := settings.Listen(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	cfg := zeoserver.Config{Storages: make(map[string]raidstorage.Storage)}
 	for _, name := range storages {
 		cfg.Storages[name] = newMirror(t)
@@ -64,7 +64,7 @@ func TestLimitedCertificates(t *testing.T) {
 						continue
 					}
 					access = append(access, mode+" "+storage)
-					must(t, s.Close())
+					testutil.Must(t, s.Close())
 				}
 			}
 			if got := strings.Join(access, ", "); got != c.access {
@@ -79,7 +79,7 @@ func saveCertificate(t *testing.T, from, client, to string) {
 	t.Helper()
 	for _, name := range []string{client + ".pem", client + "-ca.pem"} {
 		text, err := os.ReadFile(filepath.Join(from, name))
-		must(t, err)
+		testutil.Must(t, err)
 		writeListing(t, filepath.Join(to, name), []string{"# This file protects only test data.", string(text)})
 	}
 }

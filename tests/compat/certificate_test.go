@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // writeSecret writes the file "secret" in dir, as it is during a rotation, and returns its secrets.
@@ -20,9 +21,9 @@ func writeSecret(t *testing.T, dir string) hostkey.Secrets {
 	t.Helper()
 	const text = "# These secrets protect only test data.\nTheFirstSecretSignsCertificates\n\nTheSecondSecret+/IsOnlyTrusted==\n"
 	path := filepath.Join(dir, "secret")
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte(text), 0o600))
 	secrets, err := hostkey.Read(path)
-	must(t, err)
+	testutil.Must(t, err)
 	return secrets
 }
 
@@ -32,10 +33,10 @@ func TestDerivedAuthorities(t *testing.T) {
 	lines := []string{"a host without a store asks for " + hostkey.NameFor(""), "a host of store 12ab asks for " + hostkey.NameFor("12ab")}
 	for _, kind := range []hostkey.Kind{hostkey.Host, hostkey.Client, hostkey.Limited} {
 		text, err := writeSecret(t, t.TempDir()).Authorities(kind)
-		must(t, err)
+		testutil.Must(t, err)
 		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 			c, err := x509.ParseCertificate(block.Bytes)
-			must(t, err)
+			testutil.Must(t, err)
 			lines = append(lines, fmt.Sprintf("%s: %v has the key id %x and the %v key %x", kind, c.Subject, c.SubjectKeyId, c.PublicKeyAlgorithm, c.PublicKey))
 		}
 	}
@@ -52,7 +53,7 @@ func TestIssuedCertificates(t *testing.T) {
 	}
 	current := func(peers hostkey.Kind) *tls.Config {
 		config, err := secrets.TLS(peers)
-		must(t, err)
+		testutil.Must(t, err)
 		return config
 	}
 	for _, fixture := range released(t, "certificates") {
@@ -79,10 +80,10 @@ func TestIssuedCertificates(t *testing.T) {
 func makeCertificates(t *testing.T, secrets hostkey.Secrets, to string) {
 	t.Helper()
 	trusted, err := secrets.Authorities(hostkey.Host)
-	must(t, err)
+	testutil.Must(t, err)
 	for _, kind := range []hostkey.Kind{hostkey.Host, hostkey.Client} {
 		own, err := secrets.Issue(kind, string(kind))
-		must(t, err)
+		testutil.Must(t, err)
 		writeListing(t, filepath.Join(to, string(kind)+".pem"), []string{"# This key protects only test data.", string(own)})
 		writeListing(t, filepath.Join(to, string(kind)+"-ca.pem"), []string{string(trusted)})
 	}
@@ -93,9 +94,9 @@ func loadTLS(t *testing.T, dir, name string) *tls.Config {
 	t.Helper()
 	base := filepath.Join(dir, name)
 	own, err := tls.LoadX509KeyPair(base+".pem", base+".pem")
-	must(t, err)
+	testutil.Must(t, err)
 	trusted, err := os.ReadFile(base + "-ca.pem")
-	must(t, err)
+	testutil.Must(t, err)
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(trusted)
 	return &tls.Config{
@@ -110,13 +111,13 @@ func handshake(t *testing.T, client, server *tls.Config) error {
 	l := listen(t)
 	defer l.Close()
 	dialed, err := net.Dial("tcp", l.Addr().String())
-	must(t, err)
+	testutil.Must(t, err)
 	defer dialed.Close()
 	accepted, err := l.Accept()
-	must(t, err)
+	testutil.Must(t, err)
 	defer accepted.Close()
 	deadline := time.Now().Add(time.Minute)
-	must(t, errors.Join(dialed.SetDeadline(deadline), accepted.SetDeadline(deadline)))
+	testutil.Must(t, errors.Join(dialed.SetDeadline(deadline), accepted.SetDeadline(deadline)))
 	served := make(chan error, 1)
 	go func() { served <- tls.Server(accepted, server).Handshake() }()
 	return errors.Join(tls.Client(dialed, client).Handshake(), <-served)

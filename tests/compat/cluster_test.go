@@ -22,6 +22,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -289,7 +290,7 @@ func (c *testCluster) start() {
 func (c *testCluster) startHosts(hosts ...string) {
 	for _, host := range hosts {
 		dir := filepath.Join(c.dir, host)
-		must(c.t, os.MkdirAll(dir, 0o755))
+		testutil.Must(c.t, os.MkdirAll(dir, 0o755))
 		c.hosts = append(c.hosts, c.spawn(dir, c.path, "serve", "-config", filepath.Join(c.confDir, host), "-host", host))
 	}
 }
@@ -311,7 +312,7 @@ func (c *testCluster) configure(hosts, mirror string) {
 			"<raidstorage main>", "state-dir /proc/self/cwd/state", "free-space-warning off", "open-timeout 30s", mirror, backends, "</raidstorage>",
 			c.sites,
 		})
-		must(c.t, os.Rename(conf+".new", conf)) // running hosts reread the file
+		testutil.Must(c.t, os.Rename(conf+".new", conf)) // running hosts reread the file
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -38,17 +39,17 @@ func TestFileBelowACodec(t *testing.T) {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			must(t, os.CopyFS(dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 			want := listing(t, filepath.Join(fixture, "contents.txt"))
 			m, err := raidstorage.Open(t.Context(), raidstorage.Config{
 				StateDir: t.TempDir(),
 				Backends: []raidstorage.Backend{encodedBackend("stored", dir), encodedBackend("new", t.TempDir())},
 			})
-			must(t, err)
+			testutil.Must(t, err)
 			defer closeStored(t, m)
 			same(t, "the mirror", contents(t, m), want)
 
-			must(t, m.Recover(t.Context(), "new"))
+			testutil.Must(t, m.Recover(t.Context(), "new"))
 			report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true})
 			if err != nil || report.Findings > 0 || len(report.Backends) != 2 {
 				t.Errorf("the copies differ: %+v, %v", report, err)
@@ -62,17 +63,17 @@ func makeEncoded(t *testing.T, to string) {
 	t.Helper()
 	dir := t.TempDir()
 	s, err := encodedBackend("stored", dir).Open(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	fill(t, s, func() {})
 	lines := contents(t, s)
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 
 	file, err := os.ReadFile(filepath.Join(dir, "Data.fs"))
-	must(t, err)
+	testutil.Must(t, err)
 	if bytes.Contains(file, []byte("four")) {
 		t.Fatal("the records are not encoded")
 	}
-	must(t, os.RemoveAll(to))
-	must(t, os.CopyFS(to, os.DirFS(dir)))
+	testutil.Must(t, os.RemoveAll(to))
+	testutil.Must(t, os.CopyFS(to, os.DirFS(dir)))
 	writeListing(t, filepath.Join(to, "contents.txt"), lines)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -21,7 +22,7 @@ func TestStoredDamage(t *testing.T) {
 	for _, fixture := range released(t, "damage") {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			dir := t.TempDir()
-			must(t, os.CopyFS(dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 			m := openStored(t, dir)
 			defer closeStored(t, m)
 			eventually(t, "the warning", func() bool { return warnsOfDamage(m) })
@@ -45,7 +46,7 @@ func warnsOfDamage(m *raidstorage.Mirror) bool {
 func damagedTIDs(t *testing.T, m *raidstorage.Mirror, opts raidstorage.VerifyOptions) (tids []string) {
 	t.Helper()
 	report, err := m.Verify(t.Context(), opts)
-	must(t, err)
+	testutil.Must(t, err)
 	for _, f := range report.Listed {
 		tids = append(tids, f.TID.String())
 	}
@@ -56,10 +57,10 @@ func damagedTIDs(t *testing.T, m *raidstorage.Mirror, opts raidstorage.VerifyOpt
 func flipBit(t *testing.T, path, text string) {
 	t.Helper()
 	data, err := os.ReadFile(path)
-	must(t, err)
+	testutil.Must(t, err)
 	data[bytes.Index(data, []byte(text))] ^= 1
-	must(t, os.Chmod(path, 0o600)) // blobs are read-only
-	must(t, os.WriteFile(path, data, 0o600))
+	testutil.Must(t, os.Chmod(path, 0o600)) // blobs are read-only
+	testutil.Must(t, os.WriteFile(path, data, 0o600))
 }
 
 // makeDamage writes the files that TestStoredDamage describes.
@@ -67,19 +68,19 @@ func makeDamage(t *testing.T, to string) {
 	t.Helper()
 	ctx, dir := t.Context(), t.TempDir()
 	for _, name := range []string{"a", "b", "c"} {
-		must(t, os.Mkdir(filepath.Join(dir, name), 0o755))
+		testutil.Must(t, os.Mkdir(filepath.Join(dir, name), 0o755))
 	}
 	m := openStored(t, dir)
 	// damage commits without c, changes a byte of that commit in a and b, and resyncs c.
 	damage := func(text string) raidstorage.TID {
-		must(t, m.Disable(ctx, "c", ""))
+		testutil.Must(t, m.Disable(ctx, "c", ""))
 		tid := storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled(text)})
 		storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled("intact")})
 		closeStored(t, m)
 		flipBit(t, dir+"/a/Data.fs", text)
 		flipBit(t, dir+"/b/Data.fs", text)
 		m = openStored(t, dir)
-		must(t, m.Recover(ctx, "c"))
+		testutil.Must(t, m.Recover(ctx, "c"))
 		return tid
 	}
 	damage("accepted")

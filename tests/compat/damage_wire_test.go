@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestDamagedBlobProtocol is like TestStreamProtocol for a blob without an intact copy. A leader reads it in each mode,
@@ -58,17 +59,17 @@ func TestBlobCheckProtocol(t *testing.T) {
 	s := checkedFile(t, wire, dir, peers)
 	for _, depth := range []inventory.BlobDepth{inventory.BlobPresence, inventory.BlobContents} {
 		objects, err := s.(inventory.Taker).TakeInventory(ctx, 100)
-		must(t, err)
+		testutil.Must(t, err)
 		digests, err := objects.(inventory.Digester).Digest(ctx, inventory.DigestRequest{
 			After: 200, Through: 300, Blobs: depth, Limit: inventory.Limit{Bytes: 1 << 20, Time: time.Hour},
 		})
-		must(t, err)
+		testutil.Must(t, err)
 		objects.Close()
 		wire.decoded(fmt.Sprint("leader got the digests of depth ", depth), digests)
 	}
 
 	flipBit(t, dir+"/Data.fs.sums", "")
-	must(t, s.(sumkeeper.Keeper).CheckFiles(ctx))
+	testutil.Must(t, s.(sumkeeper.Keeper).CheckFiles(ctx))
 	eventually(t, "the report of the damaged file", func() bool { return peers.auxiliary.Load() })
 
 	var count *sumkeeper.BlobCount
@@ -79,7 +80,7 @@ func TestBlobCheckProtocol(t *testing.T) {
 	})
 	wire.decoded("leader got the count", count)
 	_, err := s.(raidstorage.RoomTeller).Room(ctx, true)
-	must(t, err)
+	testutil.Must(t, err)
 	const wanted = `^(scan inventory|check files|leader got)|^coverage: host: done: with.Blobs|^disk.*: leader|NAME files$`
 	keep(t, "blob-check-wire", only(wanted, streamListing(t, wire)))
 }
@@ -103,7 +104,7 @@ func readBlob(ctx context.Context, t *testing.T, s raidstorage.Storage, oid raid
 	}
 	r.Corrupt, r.Confined, r.Damage = errors.As(err, new(*raidstorage.CorruptError)), heal.IsConfined(err), heal.DamageOf(err)
 	if r == (blobRead{Data: r.Data}) {
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	return r
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -35,7 +36,7 @@ func TestClusterDecision(t *testing.T) {
 	for _, fixture := range released(t, "decision") {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			c := newCluster(t, build(t))
-			must(t, os.CopyFS(c.dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(c.dir, os.DirFS(fixture)))
 			c.restoreKeys()
 			c.sites = "<site intranet>\ndatabase main main\n</site>"
 			c.configure("", "")
@@ -71,9 +72,9 @@ func makeDecision(t *testing.T, to string) {
 	runIn(t, one, 0, "copy", "zeo://"+c.address["zeo one"]+"?storage=main", restoreSource)
 	storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled("discarded")})
 	discarded := gone(contents(t, s), kept)
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	for _, host := range c.hosts {
-		must(t, host.Process.Signal(syscall.SIGTERM))
+		testutil.Must(t, host.Process.Signal(syscall.SIGTERM))
 	}
 	for _, host := range c.hosts {
 		_ = host.Wait() // other tests check how a host stops
@@ -81,9 +82,9 @@ func makeDecision(t *testing.T, to string) {
 	c.hosts = nil
 
 	conf := filepath.Join(one, filepath.Base(ownConf))
-	must(t, os.Symlink(filepath.Join(c.confDir, "one"), conf))
+	testutil.Must(t, os.Symlink(filepath.Join(c.confDir, "one"), conf))
 	runIn(t, one, 0, "restore", "-config", ownConf, "-host", "one", "-from", ownDir+"/"+restoreSource, "-yes")
-	must(t, os.Remove(conf))
+	testutil.Must(t, os.Remove(conf))
 	putBack := breakStagedBlobs(t, one+"/blobs")
 	c.start()
 	eventually(t, "the installation to fail", func() bool {
@@ -110,13 +111,13 @@ func (c *testCluster) questions() (lines []string) {
 	}
 	ask := func(host, question string) (answer map[string]any) {
 		text, conn, err := remote.Ask(t.Context(), c.address["port "+host], nil, question)
-		must(t, err)
-		must(t, conn.Close())
-		must(t, json.Unmarshal([]byte(text), &answer))
+		testutil.Must(t, err)
+		testutil.Must(t, conn.Close())
+		testutil.Must(t, json.Unmarshal([]byte(text), &answer))
 		return answer
 	}
 	two, err := json.Marshal(ask("two", `{"kind": "process"}`)["from"])
-	must(t, err)
+	testutil.Must(t, err)
 	senders := map[string]string{
 		"a member":         string(two),
 		"a copy":           fmt.Sprintf(`{"host": "two", "address": %q, "run": "another"}`, c.address["port two"]),
@@ -134,16 +135,16 @@ func (c *testCluster) questions() (lines []string) {
 	list("an outdated bid", ask("one", fmt.Sprintf(`{"kind": "standing", "from": %s, "bid": {"id": "12ab", "through": 1}}`, two)))
 
 	text, conn, err := remote.Ask(t.Context(), c.address["port one"], nil, "survey")
-	must(t, err)
+	testutil.Must(t, err)
 	defer conn.Close()
-	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	testutil.Must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 	lines = append(lines, "survey: "+text)
 	answers := json.NewDecoder(conn)
 	for _, request := range []string{`{}`, `{"main": 1}`, `{"main": {"a": {"kept": 1, "log": 1000000000000000000, "blobs": [[1, 2, 3]]}}}`} {
 		_, err := fmt.Fprintln(conn, request)
-		must(t, err)
+		testutil.Must(t, err)
 		var answer any
-		must(t, answers.Decode(&answer))
+		testutil.Must(t, answers.Decode(&answer))
 		list("survey "+request, answer)
 	}
 	return lines
@@ -159,6 +160,6 @@ func (c *testCluster) announcement() (lines []string) {
 		lines = append(lines, fmt.Sprintf("%s is a %T", field, host[field]))
 	}
 	var checks struct{ Sites string } // hosts compare this digest
-	must(c.t, json.Unmarshal([]byte(fmt.Sprint(host["checks"])), &checks))
+	testutil.Must(c.t, json.Unmarshal([]byte(fmt.Sprint(host["checks"])), &checks))
 	return append(lines, "checks.sites = "+checks.Sites)
 }

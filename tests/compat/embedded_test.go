@@ -34,9 +34,9 @@ func TestEmbeddedEtcd(t *testing.T) {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			c := newEmbeddedCluster(t, "20s")
 			hosts, err := zip.OpenReader(filepath.Join(fixture, "hosts.zip"))
-			must(t, err)
+			testutil.Must(t, err)
 			defer hosts.Close()
-			must(t, os.CopyFS(c.dir, hosts))
+			testutil.Must(t, os.CopyFS(c.dir, hosts))
 			var before map[string]etcdValue
 			readJSON(t, filepath.Join(fixture, "etcd.json"), &before)
 			members := c.members()
@@ -60,7 +60,7 @@ func TestEmbeddedEtcd(t *testing.T) {
 			storagetest.Commit(t, s, map[raidstorage.OID]string{101: storagetest.Pickled("last")})
 			all, first := contents(t, s), slices.Index(hostNames, c.leader())
 			survivor := hostNames[(first+1)%len(hostNames)]
-			must(t, c.hosts[first].Process.Signal(syscall.SIGTERM))
+			testutil.Must(t, c.hosts[first].Process.Signal(syscall.SIGTERM))
 			_ = c.hosts[first].Wait() // other tests check how a host stops
 			eventually(t, "another leader", func() bool {
 				_, line := program(t, c.path)("status", "-admin", c.address["admin "+survivor])
@@ -75,7 +75,7 @@ func TestEmbeddedEtcd(t *testing.T) {
 // preallocates megabytes.
 func makeEmbedded(t *testing.T, to string) {
 	t.Helper()
-	must(t, os.RemoveAll(to))
+	testutil.Must(t, os.RemoveAll(to))
 	c := newEmbeddedCluster(t, "3s") // every start from this state waits until the lease expires
 	c.start()
 	c.awaitStatus(`^optimal: .*standing by: \w+ \w+`)
@@ -83,17 +83,17 @@ func makeEmbedded(t *testing.T, to string) {
 	c.clientTLS = loadTLS(t, c.confDir, "app")
 	lines := c.fill()
 	keys, err := json.MarshalIndent(c.keys(), "", "  ")
-	must(t, err)
+	testutil.Must(t, err)
 	c.freeze()
 	relocateNotes(t, c.dir, c.dir)
 
 	var hosts bytes.Buffer
 	w := zip.NewWriter(&hosts)
-	must(t, w.AddFS(os.DirFS(c.dir)))
-	must(t, w.Close())
+	testutil.Must(t, w.AddFS(os.DirFS(c.dir)))
+	testutil.Must(t, w.Close())
 	writeListing(t, filepath.Join(to, "contents.txt"), lines)
 	writeListing(t, filepath.Join(to, "etcd.json"), []string{string(keys)})
-	must(t, os.WriteFile(filepath.Join(to, "hosts.zip"), hosts.Bytes(), 0o644))
+	testutil.Must(t, os.WriteFile(filepath.Join(to, "hosts.zip"), hosts.Bytes(), 0o644))
 	saveCertificate(t, c.confDir, "app", to)
 }
 
@@ -119,7 +119,7 @@ func newEmbeddedCluster(t *testing.T, lease string) *testCluster {
 	t.Cleanup(c.awaitMembersExit) // after the hosts have been killed
 	var err error
 	c.etcdTLS, err = writeSecret(t, c.confDir).TLS(hostkey.Host)
-	must(t, err)
+	testutil.Must(t, err)
 	c.zeoKeys = "client-certificates true"
 	c.clusterKeys = "secret-file $CONFIG_DIR/secret\nlease " + lease
 	return c

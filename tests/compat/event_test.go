@@ -21,11 +21,11 @@ func TestOnEvent(t *testing.T) { synctest.Test(t, testOnEvent) }
 func testOnEvent(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "on-event")
 	text := testutil.Script(`{ echo "arguments: $*"; env | grep '^ZEORAID_'; } >"$0.tmp" && mv "$0.tmp" "$0.$1.$3"`)
-	must(t, os.WriteFile(script, []byte(text), 0o700))
+	testutil.Must(t, os.WriteFile(script, []byte(text), 0o700))
 	c := newAdminFixture(t)
-	must(t, c.mirror.Disable(t.Context(), "a", "maintenance"))
+	testutil.Must(t, c.mirror.Disable(t.Context(), "a", "maintenance"))
 	m, err := monitor.New(monitor.Config{Mirror: c.mirror, Name: "main", Program: script})
-	must(t, err)
+	testutil.Must(t, err)
 	defer m.Close()
 	call := func(event, backend string) []string {
 		time.Sleep(5 * time.Minute) // simulated time, which stands still while the program runs

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -41,14 +42,14 @@ func TestStandbyProtocol(t *testing.T) {
 	})
 	l, served := listen(t), make(chan error, 1)
 	go func() { served <- port.Serve(l) }()
-	t.Cleanup(func() { must(t, errors.Join(port.Close(), <-served)) })
+	t.Cleanup(func() { testutil.Must(t, errors.Join(port.Close(), <-served)) })
 	address := wire.listen(t, l.Addr().String())
 	if status, err := remote.FetchStatus(ctx, address, nil); string(status) != `{"version":1}` {
 		t.Errorf("the status is %q, %v", status, err)
 	}
 	fresh := func(context.Context, string) error { return nil }
-	must(t, leader.Lead(ctx, gateway.Leader{Term: 57, Storages: map[string]raidstorage.Storage{"main": mirror}, Fresh: fresh}))
-	stepDown := sync.OnceFunc(func() { must(t, leader.StepDown(context.Background())) })
+	testutil.Must(t, leader.Lead(ctx, gateway.Leader{Term: 57, Storages: map[string]raidstorage.Storage{"main": mirror}, Fresh: fresh}))
+	stepDown := sync.OnceFunc(func() { testutil.Must(t, leader.StepDown(context.Background())) })
 	defer stepDown()
 
 	var partitioned atomic.Bool
@@ -75,7 +76,7 @@ func TestStandbyProtocol(t *testing.T) {
 	partitioned.Store(false)
 	awaitTID(t, client, missed)
 	checkReportedClient(t, leader.Server(), "two", names)
-	must(t, mirror.Pack(ctx, raidstorage.PackOptions{Through: root}))
+	testutil.Must(t, mirror.Pack(ctx, raidstorage.PackOptions{Through: root}))
 	wire.awaitZEO(t, "gateway_state", fmt.Sprint("horizon = ", uint64(root)))
 	stepDown()
 	wire.awaitZEO(t, "gateway_state", "drained = true")
@@ -107,14 +108,14 @@ func TestKeptVoteProtocol(t *testing.T) {
 	ctx, wire, mirror := t.Context(), &wiretap{}, newMirror(t)
 	_, address := serveZEO(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"main": mirror}})
 	txn, err := connect(t, serveProxy(t, wire.listen(t, address)), "app").Begin(ctx, raidstorage.Meta{})
-	must(t, err)
-	must(t, txn.Store(ctx, 0, 0, []byte(storagetest.Pickled("root"))))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(ctx, 0, 0, []byte(storagetest.Pickled("root"))))
 	_, err = txn.Vote(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	wire.cut()
 	wire.awaitZEO(t, "gateway_follow", "kept = ")
 	tid, err := txn.Finish(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	awaitTID(t, mirror, tid)
 	wire.awaitZEO(t, "gateway_end", "True")
 	keep(t, "kept-vote-wire", only(`gateway_end: |gateway_follow: (votes|claims|kept) `, gatewayListing(t, wire, symbols{})))
@@ -132,9 +133,9 @@ func TestLastReportProtocol(t *testing.T) {
 		defer stop()
 		l, served := listen(t), make(chan error, 1)
 		go func() { served <- door.Serve(ctx, l, door.Options{Servers: []string{address}, CacheBytes: 1 << 20}) }()
-		must(t, connect(t, l.Addr().String(), "app").Close())
+		testutil.Must(t, connect(t, l.Addr().String(), "app").Close())
 		stop()
-		must(t, <-served)
+		testutil.Must(t, <-served)
 		_, messages := wire.zeoMessages(t)
 		for _, m := range messages {
 			if m.fromClient && m.method == "gateway_report" {
@@ -155,7 +156,7 @@ func serveProxy(t *testing.T, server string) string {
 	go func() { served <- door.Serve(ctx, l, options) }()
 	t.Cleanup(func() {
 		stop()
-		must(t, <-served)
+		testutil.Must(t, <-served)
 	})
 	return l.Addr().String()
 }
@@ -168,13 +169,13 @@ func useGateway(t *testing.T, client, direct raidstorage.Storage, names symbols)
 		t.Fatalf("load the root: %+v, %v", rev, err)
 	}
 	_, err := client.NewOIDs(ctx, 1)
-	must(t, err)
+	testutil.Must(t, err)
 	commit := func(name string, change func(raidstorage.Txn) error) (raidstorage.TID, error) {
 		txn, err := client.Begin(ctx, raidstorage.Meta{User: []byte("jim"), Description: []byte(name)})
-		must(t, err)
-		must(t, change(txn))
+		testutil.Must(t, err)
+		testutil.Must(t, change(txn))
 		if _, err := txn.Vote(ctx); err != nil {
-			must(t, txn.Abort(ctx))
+			testutil.Must(t, txn.Abort(ctx))
 			return 0, err
 		}
 		tid, err := txn.Finish(ctx)
@@ -184,18 +185,18 @@ func useGateway(t *testing.T, client, direct raidstorage.Storage, names symbols)
 		return func(txn raidstorage.Txn) error { return txn.Store(ctx, 1, serial, []byte(storagetest.Pickled(text))) }
 	}
 	first, err := commit("FIRST", store(0, "one"))
-	must(t, err)
+	testutil.Must(t, err)
 	second, err := commit("SECOND", store(first, "two"))
-	must(t, err)
+	testutil.Must(t, err)
 	if _, err := commit("STALE", store(first, "three")); !errors.As(err, new(*raidstorage.ConflictError)) {
 		t.Errorf("a stale serial caused %v", err)
 	}
 	_, err = commit("UNDO", func(txn raidstorage.Txn) error { return txn.(raidstorage.UndoTxn).Undo(ctx, second) })
-	must(t, err)
+	testutil.Must(t, err)
 	_, err = commit("BLOB", func(txn raidstorage.Txn) error {
 		return txn.(raidstorage.BlobTxn).StoreBlob(ctx, 2, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader("a photo"))
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	awaitTID(t, client, names.tid("DIRECT", storagetest.Commit(t, direct, map[raidstorage.OID]string{3: storagetest.Pickled("direct")})))
 	same(t, "through the gateway", contents(t, client), contents(t, direct))
 }
@@ -318,7 +319,7 @@ func mirrorOf(t *testing.T, stores ...*memstorage.Storage) *raidstorage.Mirror {
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: open})
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { closeStored(t, m) })
 	return m
 }
@@ -332,7 +333,7 @@ func newGateway(t *testing.T, cfg gateway.Config) (*gateway.Gateway, string) {
 	cfg.Listen = func(context.Context) ([]net.Listener, error) { return []net.Listener{l}, nil }
 	g := gateway.New(cfg)
 	t.Cleanup(func() {
-		must(t, g.Shutdown(context.Background()))
+		testutil.Must(t, g.Shutdown(context.Background()))
 		l.Close()
 	})
 	return g, l.Addr().String()
@@ -350,11 +351,11 @@ func serveZEOOn(t *testing.T, cfg zeoserver.Config, l net.Listener) *zeoserver.S
 	t.Helper()
 	cfg.TempDir = t.TempDir()
 	server, err := zeoserver.New(cfg)
-	must(t, err)
+	testutil.Must(t, err)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
 	t.Cleanup(func() {
-		must(t, server.Close())
+		testutil.Must(t, server.Close())
 		<-served
 	})
 	return server
@@ -370,7 +371,7 @@ func connect(t *testing.T, address, label string) *zeoclient.Storage {
 func connectStorage(t *testing.T, address, storage, label string) *zeoclient.Storage {
 	t.Helper()
 	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Storage: storage, Label: label, TempDir: t.TempDir()})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -29,16 +30,16 @@ func TestStoredGeneration(t *testing.T) {
 		places := map[string]func(t *testing.T, state string){"in the record": func(*testing.T, string) {}}
 		// Up to 0.9.0, a note had a copy of the generation. Either one must be enough.
 		if _, err := os.Stat(fixture + "/state/generation.json"); err == nil {
-			places["in the record"] = func(t *testing.T, state string) { must(t, os.Remove(state+"/generation.json")) }
+			places["in the record"] = func(t *testing.T, state string) { testutil.Must(t, os.Remove(state+"/generation.json")) }
 			places["in the note"] = dropGeneration
 		}
 		for name, lose := range places {
 			t.Run(filepath.Base(filepath.Dir(fixture))+" "+name, func(t *testing.T) {
 				dir, want := t.TempDir(), listing(t, fixture+"/contents.txt")
-				must(t, os.CopyFS(dir, os.DirFS(fixture)))
+				testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 				lose(t, dir+"/state")
 				m := openPair(t, dir)
-				must(t, m.Recover(t.Context(), "b"))
+				testutil.Must(t, m.Recover(t.Context(), "b"))
 
 				a := copyArchive(t, fixture+"/archive")
 				a.restore(want)
@@ -59,7 +60,7 @@ func TestStoredGeneration(t *testing.T) {
 // dropGeneration removes the generation from the membership record, as releases up to 0.7.0 do.
 func dropGeneration(t *testing.T, state string) {
 	var record raidstorage.Membership
-	must(t, statefile.Read(state+"/membership.json", &record))
+	testutil.Must(t, statefile.Read(state+"/membership.json", &record))
 	record.Generation = raidstorage.Membership{}.Generation
 	writeState(t, state+"/membership.json", record)
 }
@@ -68,7 +69,7 @@ func dropGeneration(t *testing.T, state string) {
 func bases(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir + "/base")
-	must(t, err)
+	testutil.Must(t, err)
 	for _, e := range entries {
 		names = append(names, e.Name())
 	}
@@ -80,11 +81,11 @@ func makeGeneration(t *testing.T, to string) {
 	t.Helper()
 	dir := t.TempDir()
 	_, err := archive.Init(t.Context(), archive.Dir(dir+"/archive"), archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	m := openPair(t, dir)
 	fill(t, m, func() {})
 	syncArchive(t, newArchiver(t, dir+"/archive", archive.Options{}), m)
-	must(t, m.Disable(t.Context(), "b", ""))
+	testutil.Must(t, m.Disable(t.Context(), "b", ""))
 	closeStored(t, m)
 
 	removeAll(t, dir+"/a/Data.fs.*")
@@ -105,9 +106,9 @@ func makeGeneration(t *testing.T, to string) {
 func removeBlob(t *testing.T, backend, text string) string {
 	t.Helper()
 	paths, err := filepath.Glob(backend + "/blobs/" + strings.Repeat("0x00/", 7) + "0x02/*.blob")
-	must(t, err)
+	testutil.Must(t, err)
 	i := slices.IndexFunc(paths, func(path string) bool { return listing(t, path)[0] == text })
-	must(t, os.Remove(paths[i]))
+	testutil.Must(t, os.Remove(paths[i]))
 	return paths[i]
 }
 
@@ -121,12 +122,12 @@ func TestStoredBlobDamage(t *testing.T) {
 	for _, fixture := range released(t, "blob-damage") {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			dir, want := t.TempDir(), listing(t, fixture+"/damaged.txt")
-			must(t, os.CopyFS(dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 			// The sums raise the warning too, so it does not show that the stored list was understood.
 			var note json.RawMessage
-			must(t, statefile.Read(dir+"/state/"+damage.PlacesNote+".json", &note))
+			testutil.Must(t, statefile.Read(dir+"/state/"+damage.PlacesNote+".json", &note))
 			list := damage.NewList(func() {})
-			must(t, list.LoadPlaces(note, []string{"a", "b"}))
+			testutil.Must(t, list.LoadPlaces(note, []string{"a", "b"}))
 			if blobs := list.Entries(damage.Blob); len(blobs) != 2 || blobs[0].OID != 2 || blobs[0].TID.String() != want[0] {
 				t.Errorf("the list of damage has %+v", blobs)
 			}
@@ -165,7 +166,7 @@ func makeBlobDamage(t *testing.T, to string) {
 		t.Fatalf("the damaged transactions are %v", damaged)
 	}
 	_, err := archive.Init(t.Context(), archive.Dir(dir+"/archive"), archive.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	syncArchive(t, newArchiver(t, dir+"/archive", archive.Options{}), m)
 	closeStored(t, m)
 	saveMirrors(t, to, dir)

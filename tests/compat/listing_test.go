@@ -49,8 +49,8 @@ func writeListing(t *testing.T, path string, lines []string) {
 
 func writeFile(t *testing.T, path string, data []byte) {
 	t.Helper()
-	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-	must(t, os.WriteFile(path, data, 0o600))
+	testutil.Must(t, os.MkdirAll(filepath.Dir(path), 0o755))
+	testutil.Must(t, os.WriteFile(path, data, 0o600))
 }
 
 // prefixed returns the lines with prefix before each.

@@ -33,10 +33,10 @@ func TestPythonAPI(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 
 	files, err := filepath.Glob(root + "/packaging/*.go")
-	must(t, err)
+	testutil.Must(t, err)
 	for _, file := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
 		source, err := os.ReadFile(file)
-		must(t, err)
+		testutil.Must(t, err)
 		for _, m := range regexp.MustCompile(`(?m)(\[[\w.]+\])\n((?:[\w-]+ = zeoraid\S+\n)+)|^(?:Provides-Extra|Requires-Python): .*`).FindAllStringSubmatch(string(source), -1) {
 			if m[1] == "" {
 				lines = append(lines, "wheel: "+m[0])
@@ -63,10 +63,10 @@ func TestReadAheadProtocol(t *testing.T) {
 	_, address := serveZEO(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": mirror}})
 	cmd, stderr := python(t, "loads", wire.listen(t, address))
 	stdin, err := cmd.StdinPipe()
-	must(t, err)
+	testutil.Must(t, err)
 	stdout, err := cmd.StdoutPipe()
-	must(t, err)
-	must(t, cmd.Start())
+	testutil.Must(t, err)
+	testutil.Must(t, cmd.Start())
 	defer func() {
 		stdin.Close()
 		if err := cmd.Wait(); err != nil {
@@ -74,7 +74,7 @@ func TestReadAheadProtocol(t *testing.T) {
 		}
 	}()
 	_, err = io.ReadFull(stdout, make([]byte, 1)) // the loads are done
-	must(t, err)
+	testutil.Must(t, err)
 	wire.awaitZEO(t, "alive", "None")
 	keep(t, "read-ahead-wire", readAheadListing(t, wire, names))
 }
@@ -111,10 +111,10 @@ func wheelScript(t *testing.T, interpreter, name string, args ...string) (*exec.
 	t.Helper()
 	// The files are copied, so that go test notices their changes and Python writes no cache next to them.
 	dir := t.TempDir()
-	must(t, os.CopyFS(dir, os.DirFS(root+"/python")))
+	testutil.Must(t, os.CopyFS(dir, os.DirFS(root+"/python")))
 	script, err := os.ReadFile(filepath.Join("testdata", name))
-	must(t, err)
-	must(t, os.WriteFile(filepath.Join(dir, name), script, 0o600))
+	testutil.Must(t, err)
+	testutil.Must(t, os.WriteFile(filepath.Join(dir, name), script, 0o600))
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), interpreter, append([]string{name}, args...)...)
 	cmd.Dir, cmd.Stderr = dir, &stderr

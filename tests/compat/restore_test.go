@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -55,7 +56,7 @@ type siteHistory struct {
 
 // testConsistentPoint restores a lost server. Only the points in the archives show that At must be omitted.
 func testConsistentPoint(s *site, h siteHistory) {
-	must(s.t, os.CopyFS(s.dir+"/archives", os.DirFS(h.dir+"/pending/archives")))
+	testutil.Must(s.t, os.CopyFS(s.dir+"/archives", os.DirFS(h.dir+"/pending/archives")))
 	s.prepare()
 	s.restore("-at", h.At)
 	s.start()
@@ -133,9 +134,9 @@ func testApplied(s *site, h siteHistory) {
 // makeRestore saves the states of the site. Only the first keeps its archives.
 func makeRestore(t *testing.T, to string) {
 	t.Helper()
-	must(t, os.RemoveAll(to))
+	testutil.Must(t, os.RemoveAll(to))
 	h, s := siteHistory{dir: to}, &site{newServer(t)}
-	must(t, os.Mkdir(s.dir+"/archives", 0o700))
+	testutil.Must(t, os.Mkdir(s.dir+"/archives", 0o700))
 	s.prepare()
 	for _, name := range siteMirrors {
 		mustRun(t, "backup", "init", s.dir+"/archives/"+name)
@@ -148,7 +149,7 @@ func makeRestore(t *testing.T, to string) {
 	s.awaitArchived()
 	s.stop()
 	snapshot := filepath.Join(t.TempDir(), "b")
-	must(t, os.CopyFS(snapshot, os.DirFS(s.dir+"/main/b")))
+	testutil.Must(t, os.CopyFS(snapshot, os.DirFS(s.dir+"/main/b")))
 	s.start()
 	h.At = s.commit(2, "discarded").String()
 	h.Discarded = gone(s.contents(), h.Kept)
@@ -160,7 +161,7 @@ func makeRestore(t *testing.T, to string) {
 	fork := func() *site {
 		s := &site{newServer(t)}
 		s.load(h, "pending")
-		must(t, os.RemoveAll(s.dir+"/archives"))
+		testutil.Must(t, os.RemoveAll(s.dir+"/archives"))
 		s.prepare()
 		return s
 	}
@@ -177,12 +178,12 @@ func makeRestore(t *testing.T, to string) {
 	h.Suspending = gone(s.contents(), slices.Concat(h.Kept, h.Discarded))
 	s.stop()
 	putBack()
-	must(t, os.RemoveAll(s.dir+"/main/b"))
-	must(t, os.Rename(snapshot, s.dir+"/main/b"))
-	must(t, os.RemoveAll(s.dir+"/catalog/b"))
+	testutil.Must(t, os.RemoveAll(s.dir+"/main/b"))
+	testutil.Must(t, os.Rename(snapshot, s.dir+"/main/b"))
+	testutil.Must(t, os.RemoveAll(s.dir+"/catalog/b"))
 	s.prepare()
 	archive, err := filepath.Abs(to + "/pending/archives/catalog")
-	must(t, err)
+	testutil.Must(t, err)
 	runIn(t, s.dir, 0, "restore", "-at", tidOf(h.Kept, "catalog"), "-blob-dir", "catalog/b/blobs", archive, "catalog/b/Data.fs")
 	s.start()
 	s.awaitTraces()
@@ -199,17 +200,17 @@ func makeRestore(t *testing.T, to string) {
 	s.save(h, "applied")
 
 	text, err := json.MarshalIndent(h, "", "  ")
-	must(t, err)
+	testutil.Must(t, err)
 	writeListing(t, filepath.Join(to, "history.json"), []string{string(text)})
 }
 
 // setAside moves a file or directory away until putBack is called.
 func setAside(t *testing.T, path string) (putBack func()) {
 	t.Helper()
-	must(t, os.Rename(path, path+".aside"))
+	testutil.Must(t, os.Rename(path, path+".aside"))
 	return func() {
-		must(t, os.RemoveAll(path))
-		must(t, os.Rename(path+".aside", path))
+		testutil.Must(t, os.RemoveAll(path))
+		testutil.Must(t, os.Rename(path+".aside", path))
 	}
 }
 
@@ -218,7 +219,7 @@ func breakStagedBlobs(t *testing.T, blobDir string) (putBack func()) {
 	t.Helper()
 	staged := filepath.Join(blobDir, ".raidstorage-staged")
 	putBack = setAside(t, staged)
-	must(t, os.Symlink("missing", staged))
+	testutil.Must(t, os.Symlink("missing", staged))
 	return putBack
 }
 
@@ -247,7 +248,7 @@ func (s *site) prepare() {
 		dir := ownDir + "/" + mirror
 		conf = append(conf, "<raidstorage "+mirror+">", "state-dir "+dir+"/state", "free-space-warning off", "write-quorum 1")
 		for _, name := range []string{"a", "b"} {
-			must(s.t, os.MkdirAll(filepath.Join(s.dir, mirror, name), 0o700))
+			testutil.Must(s.t, os.MkdirAll(filepath.Join(s.dir, mirror, name), 0o700))
 			conf = append(conf, "<filestorage "+name+">", "path "+dir+"/"+name+"/Data.fs", "blob-dir "+dir+"/"+name+"/blobs", "</filestorage>")
 		}
 		if _, err := os.Stat(s.dir + "/archives"); err == nil { // they never expire, however old the fixture is
@@ -259,13 +260,13 @@ func (s *site) prepare() {
 }
 
 func (s *site) load(h siteHistory, state string) {
-	must(s.t, os.CopyFS(s.dir, os.DirFS(filepath.Join(h.dir, state))))
+	testutil.Must(s.t, os.CopyFS(s.dir, os.DirFS(filepath.Join(h.dir, state))))
 	s.prepare()
 }
 
 func (s *site) save(h siteHistory, state string) {
-	must(s.t, os.Remove(s.dir+"/zeo.conf"))
-	must(s.t, os.CopyFS(filepath.Join(h.dir, state), os.DirFS(s.dir)))
+	testutil.Must(s.t, os.Remove(s.dir+"/zeo.conf"))
+	testutil.Must(s.t, os.CopyFS(filepath.Join(h.dir, state), os.DirFS(s.dir)))
 }
 
 func (s *site) restore(flags ...string) (stdout string) {
@@ -282,20 +283,20 @@ func (s *site) commit(oid raidstorage.OID, text string) (first raidstorage.TID) 
 		client := connectStorage(t, s.dir+"/zeo", mirror, "")
 		defer client.Close()
 		txn, err := client.Begin(ctx, raidstorage.Meta{User: []byte("jim"), Description: []byte(text)})
-		must(t, err)
+		testutil.Must(t, err)
 		if oid == 0 {
-			must(t, txn.Store(ctx, oid, 0, []byte(storagetest.Pickled(text, 1, 2, 3))))
+			testutil.Must(t, txn.Store(ctx, oid, 0, []byte(storagetest.Pickled(text, 1, 2, 3))))
 		} else {
-			must(t, txn.(raidstorage.BlobTxn).StoreBlob(ctx, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(text)))
+			testutil.Must(t, txn.(raidstorage.BlobTxn).StoreBlob(ctx, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(text)))
 		}
 		_, err = txn.Vote(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 		parts = append(parts, txn)
 	}
 	var tids []raidstorage.TID
 	for _, txn := range parts {
 		tid, err := txn.Finish(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 		tids = append(tids, tid)
 	}
 	return tids[0]
@@ -306,7 +307,7 @@ func (s *site) contents() (lines []string) {
 	for _, mirror := range siteMirrors {
 		client := connectStorage(s.t, s.dir+"/zeo", mirror, "")
 		lines = append(lines, prefixed(mirror+": ", contents(s.t, client))...)
-		must(s.t, client.Close())
+		testutil.Must(s.t, client.Close())
 	}
 	return lines
 }
@@ -336,7 +337,7 @@ func (s *site) awaitArchived() {
 				Backups []map[string]any
 			}
 		}
-		must(s.t, json.Unmarshal([]byte(s.request("GET /status", "")), &status))
+		testutil.Must(s.t, json.Unmarshal([]byte(s.request("GET /status", "")), &status))
 		for _, m := range status.Mirrors {
 			if len(m.Backups) == 0 || m.Backups[0]["restorable_through"] != tidOf(all, m.Name) {
 				return false

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // released returns the paths of a listing, or of a file or directory of stored data, in all releases that have it.
@@ -36,7 +38,7 @@ func released(t *testing.T, name string) []string {
 func glob(t *testing.T, dir string, pattern ...string) []string {
 	t.Helper()
 	paths, err := fs.Glob(os.DirFS(dir), strings.Join(pattern, "/"))
-	must(t, err)
+	testutil.Must(t, err)
 	for i, path := range paths {
 		paths[i] = filepath.Join(dir, path)
 	}
@@ -47,30 +49,30 @@ func glob(t *testing.T, dir string, pattern ...string) []string {
 func unpack(t *testing.T, archive, sample, dir string) {
 	t.Helper()
 	file, err := os.Open(archive)
-	must(t, err)
+	testutil.Must(t, err)
 	defer file.Close()
 	plain, err := gzip.NewReader(file)
-	must(t, err)
+	testutil.Must(t, err)
 	entries := tar.NewReader(plain)
 	for {
 		entry, err := entries.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		must(t, err)
+		testutil.Must(t, err)
 		if entry.Typeflag != tar.TypeReg || !filepath.IsLocal(entry.Name) {
 			t.Fatalf("%s: %s is not a regular file with a relative path", archive, entry.Name)
 		}
 		if strings.HasPrefix(entry.Name, sample+"/") {
 			data, err := io.ReadAll(entries)
-			must(t, err)
+			testutil.Must(t, err)
 			path := filepath.Join(dir, entry.Name)
-			must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-			must(t, os.WriteFile(path, data, entry.FileInfo().Mode()))
+			testutil.Must(t, os.MkdirAll(filepath.Dir(path), 0o755))
+			testutil.Must(t, os.WriteFile(path, data, entry.FileInfo().Mode()))
 		}
 	}
 	_, err = io.Copy(io.Discard, plain) // gzip verifies its checksum at the end
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 // sampleName returns the last three elements of a path, such as "1e149d77/stored/closed", as the name of a subtest.

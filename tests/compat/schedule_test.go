@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -33,7 +34,7 @@ func TestScheduleState(t *testing.T) {
 	}
 	for _, fixture := range released(t, "schedule") {
 		dir := t.TempDir()
-		must(t, os.CopyFS(dir, os.DirFS(fixture)))
+		testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(scheduleEnd.Add(time.Minute))) // simulated time, within the window of the run
 			c := openScheduled(t, dir)
@@ -77,16 +78,16 @@ func makeSchedule(t *testing.T, to string) {
 func openScheduled(t *testing.T, dir string) *adminFixture {
 	t.Helper()
 	cfg, err := config.Load("testdata/schedule.conf", config.Options{Getenv: func(name string) (string, bool) { return dir, name == "DIR" }})
-	must(t, err)
+	testutil.Must(t, err)
 	opened, err := cfg.Open(t.Context(), nil)
-	must(t, err)
-	t.Cleanup(func() { must(t, opened.Close()) })
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, opened.Close()) })
 	server, err := admin.New(admin.Config{
 		Mirrors: opened.Mirrors, Monitors: opened.Monitors, Schedulers: opened.Schedulers,
 		StateDirs: map[string]string{"main": filepath.Join(dir, "state")},
 	})
-	must(t, err)
-	t.Cleanup(func() { must(t, server.Shutdown(context.Background())) })
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, server.Shutdown(context.Background())) })
 	c := &adminFixture{mirror: opened.Mirrors["main"], server: server}
 	c.ask(t, "GET", "/", "") // the first request for the page starts the history
 	return c
@@ -98,7 +99,7 @@ func (c *adminFixture) growth(t *testing.T) (lines []string) {
 	var all map[string]struct {
 		Growth struct{ Times, Sizes []json.Number }
 	}
-	must(t, json.Unmarshal(c.ask(t, "GET", "/page/hour", "").Body.Bytes(), &all))
+	testutil.Must(t, json.Unmarshal(c.ask(t, "GET", "/page/hour", "").Body.Bytes(), &all))
 	for i, at := range all["main"].Growth.Times {
 		lines = append(lines, string(at+" "+all["main"].Growth.Sizes[i]))
 	}

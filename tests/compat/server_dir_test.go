@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestServerDirectory checks that the notes of a release still identify the server's state directory after the
@@ -17,17 +18,17 @@ func TestServerDirectory(t *testing.T) {
 	if dir := recording(); dir != "" {
 		site := t.TempDir()
 		c, err := loadMirrors(t, site, "main", "main.fs", "catalog", "catalog.fs")
-		must(t, err)
+		testutil.Must(t, err)
 		opened, err := running.Open(t.Context(), c, nil)
-		must(t, err)
-		must(t, opened.Close())
+		testutil.Must(t, err)
+		testutil.Must(t, opened.Close())
 		saveMirrors(t, dir+"/server-dir", site)
 	}
 	for _, fixture := range released(t, "server-dir") {
 		site := t.TempDir()
-		must(t, os.CopyFS(site, os.DirFS(fixture)))
+		testutil.Must(t, os.CopyFS(site, os.DirFS(fixture)))
 		c, err := loadMirrors(t, site, "catalog", "catalog.fs", "main", "main.fs")
-		must(t, err)
+		testutil.Must(t, err)
 		if got := filepath.Base(c.HostStateDir()); got != "main-state" {
 			t.Errorf("%s: the server's state directory is %s", fixture, got)
 		}

@@ -37,7 +37,7 @@ func TestServerWithBackup(t *testing.T) {
 		var status struct {
 			Mirrors []struct{ Backups []map[string]any }
 		}
-		must(t, json.Unmarshal([]byte(s.request("GET /status", "")), &status))
+		testutil.Must(t, json.Unmarshal([]byte(s.request("GET /status", "")), &status))
 		backup := status.Mirrors[0].Backups[0]
 		return backup["restorable_through"] == second.String() && backup["verified"] != nil
 	})
@@ -134,7 +134,7 @@ func startServer(t *testing.T) *testServer {
 	s := newServer(t)
 	conf := []string{"<raidstorage main>", "free-space-warning off", "<backup local>", "url " + s.dir + "/archive", "interval 10ms", "</backup>"}
 	for _, name := range []string{"a", "b"} {
-		must(t, os.Mkdir(filepath.Join(s.dir, name), 0o700))
+		testutil.Must(t, os.Mkdir(filepath.Join(s.dir, name), 0o700))
 		conf = append(conf, "<filestorage "+name+">", "path "+filepath.Join(s.dir, name, "Data.fs"), "</filestorage>")
 	}
 	s.configure(append(conf, "</raidstorage>"))
@@ -161,7 +161,7 @@ func (s *testServer) startProgram(path string) {
 	t.Helper()
 	cmd, log := exec.CommandContext(t.Context(), path, "serve", "-config", ownConf), new(bytes.Buffer)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, log, log
-	must(t, cmd.Start())
+	testutil.Must(t, cmd.Start())
 	s.cmd, s.log = cmd, log
 	t.Cleanup(func() {
 		_ = cmd.Wait() // the context has killed it
@@ -179,7 +179,7 @@ func (s *testServer) startProgram(path string) {
 func (s *testServer) stop() {
 	s.t.Helper()
 	defer time.AfterFunc(time.Minute, func() { _ = s.cmd.Process.Kill() }).Stop()
-	must(s.t, errors.Join(s.cmd.Process.Signal(syscall.SIGTERM), s.cmd.Wait()))
+	testutil.Must(s.t, errors.Join(s.cmd.Process.Signal(syscall.SIGTERM), s.cmd.Wait()))
 }
 
 // request returns the response to a request that must succeed.
@@ -187,10 +187,10 @@ func (s *testServer) request(route, body string) string {
 	s.t.Helper()
 	method, path, _ := strings.Cut(route, " ")
 	r, err := http.NewRequestWithContext(s.t.Context(), method, "http://localhost"+path, strings.NewReader(body))
-	must(s.t, err)
+	testutil.Must(s.t, err)
 	r.Header.Set("Content-Type", "application/json")
 	response, err := s.http.Do(r)
-	must(s.t, err)
+	testutil.Must(s.t, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	if err == nil && method == "POST" {
@@ -209,7 +209,7 @@ func (s *testServer) clientID(label string) (id string) {
 		var list struct {
 			Clients []struct{ ID, Label string }
 		}
-		must(s.t, json.Unmarshal([]byte(s.request("GET /clients", "")), &list))
+		testutil.Must(s.t, json.Unmarshal([]byte(s.request("GET /clients", "")), &list))
 		for _, c := range list.Clients {
 			if c.Label == label {
 				id = c.ID

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -32,22 +33,22 @@ func TestShow(t *testing.T) {
 	const first, second, third raidstorage.TID = 0x03d0000000000000, 0x03d0000100000000, 0x03d0000200000000
 	commit := func(tid, serial raidstorage.TID, records ...string) {
 		txn, err := s.Begin(ctx, raidstorage.Meta{TID: tid, User: []byte("jim"), Description: []byte("an edit")})
-		must(t, err)
+		testutil.Must(t, err)
 		for oid, data := range records {
 			if data != "" {
-				must(t, txn.Store(ctx, raidstorage.OID(oid), serial, []byte(data)))
+				testutil.Must(t, txn.Store(ctx, raidstorage.OID(oid), serial, []byte(data)))
 			}
 		}
 		_, err = txn.Vote(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 		_, err = txn.Finish(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	const bucket = "\x80\x03cBTrees.OOBTree\nOOBucket\n.\x80\x03Vkey\nK\x01\x86\x85."
 	commit(first, 0, storagetest.Pickled("old", 1, 2), markedValues, bucket)
 	commit(second, first, storagetest.Pickled("new", 1, 2))
 	commit(third, 0, "", "", "", "not a pickle")
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 
 	var now []string
 	for args, status := range map[string]int{
@@ -57,7 +58,7 @@ func TestShow(t *testing.T) {
 		out, _ := runIn(t, dir, status, append([]string{"show", "Data.fs"}, strings.Fields(args)...)...)
 		for i, line := range strings.FieldsFunc(out, func(r rune) bool { return r == '\n' }) {
 			var members any
-			must(t, json.Unmarshal([]byte(line), &members))
+			testutil.Must(t, json.Unmarshal([]byte(line), &members))
 			for _, field := range jsonFields("", members) {
 				field = regexp.MustCompile(`^error = .*`).ReplaceAllString(field, "error = TEXT")
 				now = append(now, fmt.Sprintf("%s: line %d: %s", strings.TrimSpace("show "+args), i+1, field))

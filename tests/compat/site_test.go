@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -38,7 +39,7 @@ func TestStoredReferrers(t *testing.T) {
 // checkReferrers serves a copy of the fixture that lacks one of the two places where the referrers are stored.
 func checkReferrers(t *testing.T, fixture, lost string) {
 	s := newServer(t)
-	must(t, os.CopyFS(s.dir, os.DirFS(fixture)))
+	testutil.Must(t, os.CopyFS(s.dir, os.DirFS(fixture)))
 	removeAll(t, s.dir+"/"+lost)
 	s.configure(singleFileMirror("main"))
 	s.start()
@@ -59,14 +60,14 @@ func TestNotesOfALeader(t *testing.T) {
 	}
 	for _, path := range released(t, "cluster/*/Data.fs.notes") {
 		dir := t.TempDir()
-		must(t, os.CopyFS(dir+"/a", os.DirFS(filepath.Dir(path))))
+		testutil.Must(t, os.CopyFS(dir+"/a", os.DirFS(filepath.Dir(path))))
 		// The recorded mark is within the gap that every start leaves, so it is raised.
 		const reserved = 10 * limits.OIDGap
 		var notes json.RawMessage
-		must(t, statefile.Read(path, &notes))
+		testutil.Must(t, statefile.Read(path, &notes))
 		notes = regexp.MustCompile(`"oid": ?\d+`).ReplaceAll(notes, fmt.Appendf(nil, `"oid": %d`, reserved))
 		writeState(t, dir+"/a/Data.fs.notes", notes)
-		must(t, os.CopyFS(dir+"/b", os.DirFS(dir+"/a"))) // an empty one would need Force, which skips oids by itself
+		testutil.Must(t, os.CopyFS(dir+"/b", os.DirFS(dir+"/a"))) // an empty one would need Force, which skips oids by itself
 
 		m := openPair(t, dir)
 		if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] < reserved {
@@ -98,8 +99,8 @@ func makeReferrers(t *testing.T, to string) {
 	for _, pattern := range []string{"files*", "catalog*", "zeo.conf"} {
 		removeAll(t, s.dir+"/"+pattern)
 	}
-	must(t, os.RemoveAll(to))
-	must(t, os.CopyFS(to, os.DirFS(s.dir)))
+	testutil.Must(t, os.RemoveAll(to))
+	testutil.Must(t, os.CopyFS(to, os.DirFS(s.dir)))
 }
 
 // singleFileMirror returns the section of a mirror with one backend in the server's directory.

@@ -19,6 +19,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // root is the module's directory, relative to this package.
@@ -33,7 +35,7 @@ var module = sync.OnceValues(checkModule)
 func checked(t *testing.T) []*types.Package {
 	t.Helper()
 	all, err := module()
-	must(t, err)
+	testutil.Must(t, err)
 	return all
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -190,8 +191,8 @@ func makeStored(t *testing.T, to string) {
 // saveMirrors copies the mirrors in dir to a fixture, without the paths of this machine.
 func saveMirrors(t *testing.T, to, dir string) {
 	t.Helper()
-	must(t, os.RemoveAll(to))
-	must(t, os.CopyFS(to, os.DirFS(dir)))
+	testutil.Must(t, os.RemoveAll(to))
+	testutil.Must(t, os.CopyFS(to, os.DirFS(dir)))
 	relocateNotes(t, to, dir)
 }
 
@@ -199,14 +200,14 @@ func saveMirrors(t *testing.T, to, dir string) {
 // of the data files in dir, to those of a site in /srv/zeo.
 func relocateNotes(t *testing.T, root, dir string) {
 	t.Helper()
-	must(t, filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+	testutil.Must(t, filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 		if err == nil && filepath.Base(path) == "server.json" {
 			note := strings.ReplaceAll(listing(t, path)[0], dir, "/srv/zeo")
 			writeListing(t, path, []string{regexp.MustCompile(`"config":"[^"]*"`).ReplaceAllString(note, `"config":"/srv/zeo/zeo.conf"`)})
 		}
 		if err == nil && filepath.Base(path) == "faults.json" {
 			var faults json.RawMessage
-			must(t, statefile.Read(path, &faults))
+			testutil.Must(t, statefile.Read(path, &faults))
 			writeState(t, path, json.RawMessage(strings.ReplaceAll(string(faults), dir, "/srv/zeo")))
 		}
 		return err
@@ -217,7 +218,7 @@ func relocateNotes(t *testing.T, root, dir string) {
 func writeState(t *testing.T, path string, record any) {
 	t.Helper()
 	text, err := statefile.Encode(record)
-	must(t, err)
+	testutil.Must(t, err)
 	writeFile(t, path, text)
 }
 

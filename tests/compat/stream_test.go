@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -38,20 +39,20 @@ func TestStreamProtocol(t *testing.T) {
 	same(t, "the streamed log", contents(t, s), contents(t, source))
 
 	fingerprint, err := s.(compare.Inspector).FingerprintAt(ctx, 200)
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got FingerprintAt", fingerprint)
 	horizon, err := s.(compare.Inspector).PackHorizon(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got PackHorizon", horizon)
 
 	objects, err := s.(inventory.Taker).TakeInventory(ctx, 100)
-	must(t, err)
+	testutil.Must(t, err)
 	defer objects.Close()
 	limit := inventory.Limit{Bytes: 1 << 20, Time: time.Hour}
 	scanned, err := objects.Scan(ctx, limit)
-	must(t, err)
+	testutil.Must(t, err)
 	entries, err := objects.List(ctx, 0, limit)
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got the inventory", scanned, entries)
 	keep(t, "stream-wire", streamListing(t, wire))
 }
@@ -63,23 +64,23 @@ func TestMaintenanceProtocol(t *testing.T) {
 	ctx, wire := t.Context(), &wiretap{fixedTIDs: true}
 	s, source := remoteFile(t, wire), fixedLog(t)
 	streamLog(t, s, source)
-	must(t, can[storage.Truncater](t, s).TruncateAfter(ctx, 0, 400))
+	testutil.Must(t, can[storage.Truncater](t, s).TruncateAfter(ctx, 0, 400))
 	streamLog(t, s, source)
 	same(t, "the log after the resync", contents(t, s), contents(t, source))
 
 	objects, err := s.(inventory.Taker).TakeInventory(ctx, 100)
-	must(t, err)
+	testutil.Must(t, err)
 	defer objects.Close()
 	digests, err := objects.(inventory.Digester).Digest(ctx, inventory.DigestRequest{
 		After: 100, Through: 400, Limit: inventory.Limit{Bytes: 1 << 20, Time: time.Hour},
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got the digests", digests)
 
 	for _, err := range s.Iterate(checksum.Salvaging(ctx), 0, raidstorage.MaxTID) {
-		must(t, err)
+		testutil.Must(t, err)
 	}
-	must(t, s.(native.Certifier).Certify(ctx, 200))
+	testutil.Must(t, s.(native.Certifier).Certify(ctx, 200))
 	keep(t, "maintenance-wire", only(`^(append|scan inventory|certify|leader got)|Salvage|NAME (saved|certify)$`, streamListing(t, wire)))
 }
 
@@ -90,7 +91,7 @@ func remoteFile(t *testing.T, wire *wiretap) raidstorage.Storage {
 	s, err := remote.Dial(t.Context(), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
 		return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
 	}))
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s
 }
@@ -101,11 +102,11 @@ func streamLog(t *testing.T, s, source raidstorage.Storage) int64 {
 	var applied atomic.Int64
 	stream, last := s.(logcopy.Streamer).NewStream(func(weight int64) { applied.Add(weight) }), raidstorage.TID(0)
 	for txn, err := range source.Iterate(t.Context(), 0, raidstorage.MaxTID) {
-		must(t, err)
-		must(t, stream.Append(t.Context(), txn, last))
+		testutil.Must(t, err)
+		testutil.Must(t, stream.Append(t.Context(), txn, last))
 		last = txn.TID
 	}
-	must(t, stream.Flush(t.Context()))
+	testutil.Must(t, stream.Flush(t.Context()))
 	return applied.Load()
 }
 
@@ -122,12 +123,12 @@ func fixedLog(t *testing.T) raidstorage.Storage {
 	ctx, s := t.Context(), openFile(t, t.TempDir())
 	commit := func(meta raidstorage.Meta, change func(raidstorage.Txn) error) {
 		txn, err := s.Begin(ctx, meta)
-		must(t, err)
-		must(t, change(txn))
+		testutil.Must(t, err)
+		testutil.Must(t, change(txn))
 		_, err = txn.Vote(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 		_, err = txn.Finish(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	commit(raidstorage.Meta{TID: 100, Status: raidstorage.StatusPacked}, func(txn raidstorage.Txn) error {
 		return txn.Store(ctx, 0, 0, []byte(storagetest.Pickled("root")))
@@ -170,7 +171,7 @@ func TestPlacementProtocol(t *testing.T) {
 	close(held)
 	ctx, found := openargs.WithPlacement(t.Context(), placement.Request{Override: true, Redundant: true})
 	s, err := remote.Dial(ctx, opts)
-	must(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	wire.decoded("leader got the state", *found)
 	keep(t, "placement-wire", only(`placement=|failed (held|restored):| got `, wire.listing(t)))

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -38,12 +39,12 @@ func TestStoredSums(t *testing.T) {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			must(t, os.CopyFS(dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 			for _, line := range listing(t, fixture+"/blobs.txt") {
 				var oid raidstorage.OID
 				var name string
 				_, err := fmt.Sscanf(line, "%d %s", (*uint64)(&oid), &name)
-				must(t, err)
+				testutil.Must(t, err)
 				data := summedBlob(oid)
 				writeFile(t, dir+"/b/blobs/"+name, data)
 				data[len(data)-1] ^= 1
@@ -66,7 +67,7 @@ func TestStoredSums(t *testing.T) {
 			closeStored(t, m)
 
 			alone, err := filestorage.Open(t.Context(), dir+"/a/Data.fs", filestorage.Options{BlobDir: dir + "/a/blobs"})
-			must(t, err)
+			testutil.Must(t, err)
 			defer alone.Close()
 			checkSummed(t, "a alone", alone)
 		})
@@ -83,11 +84,11 @@ func checkSummed(t *testing.T, what string, s raidstorage.Storage) {
 	}
 	for oid := raidstorage.OID(1); oid <= summedBlobs; oid++ {
 		rev, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
-		must(t, err)
+		testutil.Must(t, err)
 		f, err := can[raidstorage.BlobLoader](t, s).OpenBlob(t.Context(), oid, rev.Serial)
-		must(t, err)
+		testutil.Must(t, err)
 		data, err := io.ReadAll(f)
-		must(t, f.Close())
+		testutil.Must(t, f.Close())
 		if err != nil || !bytes.Equal(data, summedBlob(oid)) {
 			t.Fatalf("%s: the blob of object %v is damaged (%v)", what, oid, err)
 		}
@@ -111,14 +112,14 @@ func makeSums(t *testing.T, to string) {
 	m := openPair(t, dir)
 	storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled("in a complete block")})
 	txn, err := m.Begin(ctx, raidstorage.Meta{})
-	must(t, err)
+	testutil.Must(t, err)
 	for oid := raidstorage.OID(1); oid <= summedBlobs; oid++ {
-		must(t, txn.(raidstorage.BlobTxn).StoreBlob(ctx, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), bytes.NewReader(summedBlob(oid))))
+		testutil.Must(t, txn.(raidstorage.BlobTxn).StoreBlob(ctx, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), bytes.NewReader(summedBlob(oid))))
 	}
 	_, err = txn.Vote(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	tid, err := txn.Finish(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	storagetest.Commit(t, m, map[raidstorage.OID]string{summedBlobs + 1: storagetest.Pickled("in the last block")})
 	closeStored(t, m)
 
@@ -126,8 +127,8 @@ func makeSums(t *testing.T, to string) {
 	for oid := raidstorage.OID(1); oid <= summedBlobs; oid++ {
 		name := blobdir.File("bushy", oid, tid)
 		blobs = append(blobs, fmt.Sprintf("%d %s", uint64(oid), name))
-		must(t, os.Remove(dir+"/a/blobs/"+name))
-		must(t, os.Remove(dir+"/b/blobs/"+name))
+		testutil.Must(t, os.Remove(dir+"/a/blobs/"+name))
+		testutil.Must(t, os.Remove(dir+"/b/blobs/"+name))
 	}
 	saveMirrors(t, to, dir)
 	writeListing(t, to+"/blobs.txt", blobs)
@@ -143,7 +144,7 @@ func TestStoredRewrite(t *testing.T) {
 	for _, fixture := range released(t, "rewritten") {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			dir := t.TempDir()
-			must(t, os.CopyFS(dir, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(dir, os.DirFS(fixture)))
 			m := openPair(t, dir)
 			defer closeStored(t, m)
 			if got := states(m); strings.Contains(got, "a in sync") || !strings.Contains(got, "b in sync") {
@@ -166,22 +167,22 @@ func makeRewritten(t *testing.T, to string) {
 	lines := contents(t, m)
 	salvaged := openFile(t, other)
 	for from, err := range m.Iterate(ctx, 0, raidstorage.MaxTID) {
-		if must(t, err); from.TID == tids[1] {
+		if testutil.Must(t, err); from.TID == tids[1] {
 			continue
 		}
 		txn, err := salvaged.Begin(ctx, from.Meta)
-		must(t, err)
-		must(t, txn.Store(ctx, raidstorage.OID(slices.Index(tids, from.TID)), 0, []byte(storagetest.Pickled("an object"))))
+		testutil.Must(t, err)
+		testutil.Must(t, txn.Store(ctx, raidstorage.OID(slices.Index(tids, from.TID)), 0, []byte(storagetest.Pickled("an object"))))
 		_, err = txn.Vote(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 		_, err = txn.Finish(ctx)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	closeStored(t, m)
-	must(t, salvaged.Close())
-	must(t, os.Rename(other+"/Data.fs", dir+"/a/Data.fs"))
-	must(t, os.Remove(dir+"/a/Data.fs.index"))
-	must(t, openFile(t, dir+"/a").Close())
+	testutil.Must(t, salvaged.Close())
+	testutil.Must(t, os.Rename(other+"/Data.fs", dir+"/a/Data.fs"))
+	testutil.Must(t, os.Remove(dir+"/a/Data.fs.index"))
+	testutil.Must(t, openFile(t, dir+"/a").Close())
 	saveMirrors(t, to, dir)
 	writeListing(t, to+"/contents.txt", lines)
 }
@@ -192,15 +193,15 @@ func openPair(t *testing.T, dir string, force ...string) *raidstorage.Mirror {
 	lines := []string{"<zeo>", "address 127.0.0.1:9100", "</zeo>", "<raidstorage main>", "state-dir " + dir + "/state",
 		"read-policy primary-first", "cache-size off", "auto-recover off", "scrub-interval off"}
 	for _, name := range []string{"a", "b"} {
-		must(t, os.MkdirAll(filepath.Join(dir, name), 0o755))
+		testutil.Must(t, os.MkdirAll(filepath.Join(dir, name), 0o755))
 		lines = append(lines, "<filestorage "+name+">", "path "+dir+"/"+name+"/Data.fs", "blob-dir "+dir+"/"+name+"/blobs", "</filestorage>")
 	}
 	path := filepath.Join(t.TempDir(), "zeo.conf")
 	writeListing(t, path, append(lines, "</raidstorage>"))
 	c, err := config.Load(path, config.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	c.Storages[0].Kind.(*config.Mirror).Force = force
 	opened, err := c.Open(t.Context(), nil)
-	must(t, err)
+	testutil.Must(t, err)
 	return opened.Mirrors["main"]
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestByteCopyProtocol is like TestStreamProtocol for a byte copy between two hosts, for the calls that manage
@@ -33,12 +34,12 @@ func TestByteCopyProtocol(t *testing.T) {
 
 	empty, last := copyBytes(t, target, source)
 	whole, err := source.(native.ByteCopier).Prefix(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got the copy", empty, last, whole)
 	same(t, "the copy", contents(t, target), contents(t, log))
 
 	coverage, err := target.(sumkeeper.Keeper).Coverage(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got the coverage", struct { // with the names that the releases have recorded
 		Bytes, Covered                         int64
 		Uncompared, Rewritten, Bare, BareBlobs bool
@@ -50,15 +51,15 @@ func TestByteCopyProtocol(t *testing.T) {
 	disputed := sumkeeper.Verification{Through: 400, Agreed: true, Blobs: true, Except: []uint64{200, 300}}
 	for _, call := range []sumsCall{adoptVerified(disputed), trust(false)} {
 		adopted, err := call(ctx, target.(sumkeeper.Keeper), sumkeeper.BlobsOnly)
-		must(t, err)
+		testutil.Must(t, err)
 		wire.decoded("leader got the adoption", adopted)
 	}
 
 	objects, err := target.(inventory.Taker).TakeInventory(ctx, 100)
-	must(t, err)
+	testutil.Must(t, err)
 	defer objects.Close()
 	sum, err := inventory.ScanForPack(ctx, objects, inventory.PackScanRequest{Through: 200, Last: 400, BytesPerSecond: 1 << 30})
-	must(t, err)
+	testutil.Must(t, err)
 	wire.decoded("leader got the sum of the log", sum)
 	keep(t, "bytes-wire", only(`^(prefix|read bytes|append bytes|coverage|adopt|scan inventory|leader got)|NAME (bytes|sums|blobs.*)$`, streamListing(t, wire)))
 }
@@ -68,15 +69,15 @@ func copyBytes(t *testing.T, target, source raidstorage.Storage) (native.Prefix,
 	t.Helper()
 	ctx := t.Context()
 	before, err := target.(native.ByteCopier).Prefix(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	last, err := target.(native.ByteCopier).AppendBytes(ctx, func(yield func(native.Piece) bool) {
 		for piece, err := range source.(native.ByteCopier).ReadBytes(ctx, before, 400) {
-			if must(t, err); !yield(piece) {
+			if testutil.Must(t, err); !yield(piece) {
 				return
 			}
 		}
 	})
-	must(t, err)
+	testutil.Must(t, err)
 	return before, last
 }
 
@@ -107,7 +108,7 @@ func TestRepairProtocol(t *testing.T) {
 		return string(rev.Data) + string(data), err
 	}
 	damaged, err := read(heal.Unchecked)
-	must(t, err)
+	testutil.Must(t, err)
 	if _, err := read(heal.Strict); !errors.As(err, new(*raidstorage.CorruptError)) {
 		t.Errorf("a strict read returned %v", err)
 	}
@@ -146,7 +147,7 @@ func checkedFile(t *testing.T, wire *wiretap, dir string, peers heal.Peers) raid
 	s, err := remote.Dial(openargs.WithPeers(t.Context(), peers), export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
 		return filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"})
 	}))
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s
 }

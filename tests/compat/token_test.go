@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestTokenProofs sends the admin token in each way that released commands and standbys do. It has its own
@@ -24,16 +25,16 @@ func TestTokenProofs(t *testing.T) {
 	t.Parallel()
 	const token = "TheAdminTokenOfTheTest"
 	server, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": newMirror(t)}, Token: token})
-	must(t, err)
+	testutil.Must(t, err)
 	l := listen(t)
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(l) }) // if it fails, so do the requests
 	defer serving.Wait()
-	defer func() { must(t, server.Shutdown(context.Background())) }()
+	defer func() { testutil.Must(t, server.Shutdown(context.Background())) }()
 
 	bounded := func(conn net.Conn, err error) net.Conn {
-		must(t, err)
-		must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+		testutil.Must(t, err)
+		testutil.Must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
@@ -48,10 +49,10 @@ func TestTokenProofs(t *testing.T) {
 		},
 		"from a command": func(token string) (net.Conn, string) {
 			conn := tls.Client(bounded(net.Dial("tcp", l.Addr().String())), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"zeoraid-admin"}})
-			must(t, conn.Handshake())
+			testutil.Must(t, conn.Handshake())
 			state := conn.ConnectionState()
 			key, err := state.ExportKeyingMaterial("EXPORTER-zeoraid-admin", nil, 32)
-			must(t, err)
+			testutil.Must(t, err)
 			return conn, proof(token, "session "+string(key))
 		},
 		"from a standby": func(token string) (net.Conn, string) {
@@ -59,17 +60,17 @@ func TestTokenProofs(t *testing.T) {
 			serving.Go(func() { server.ServeForwarded(leader, "two") })
 			challenge := make([]byte, 16)
 			_, err := io.ReadFull(bounded(standby, nil), challenge)
-			must(t, err)
+			testutil.Must(t, err)
 			return standby, proof(token, fmt.Sprintf("challenge %x", challenge))
 		},
 	} {
 		for sent, want := range map[string]int{token: http.StatusOK, "another": http.StatusUnauthorized} {
 			conn, authorization := connect(sent)
 			_, err := fmt.Fprintf(conn, "GET /mirrors/main/transactions HTTP/1.0\r\nHost: 127.0.0.1\r\nAuthorization: %s\r\n\r\n", authorization)
-			must(t, err)
+			testutil.Must(t, err)
 			response, err := http.ReadResponse(bufio.NewReader(conn), nil)
-			must(t, err)
-			must(t, response.Body.Close())
+			testutil.Must(t, err)
+			testutil.Must(t, response.Body.Close())
 			if response.StatusCode != want {
 				t.Errorf("the token %s %s: status %d, want %d", sent, way, response.StatusCode, want)
 			}

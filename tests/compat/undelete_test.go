@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestUndelete runs zeoraid-undelete on a Zope site in which a release has brought back a folder after a
@@ -43,17 +45,17 @@ func testZopeSite(t *testing.T, name, makeMode, useMode string, files ...string)
 	if dir := recording(); dir != "" {
 		site := t.TempDir()
 		run(t, makeMode, site)
-		must(t, os.MkdirAll(filepath.Join(dir, name), 0o755))
+		testutil.Must(t, os.MkdirAll(filepath.Join(dir, name), 0o755))
 		for _, file := range files {
 			data, err := os.ReadFile(filepath.Join(site, file))
-			must(t, err)
-			must(t, os.WriteFile(filepath.Join(dir, name, file), data, 0o644))
+			testutil.Must(t, err)
+			testutil.Must(t, os.WriteFile(filepath.Join(dir, name, file), data, 0o644))
 		}
 	}
 	for _, fixture := range released(t, name) {
 		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
 			site := t.TempDir()
-			must(t, os.CopyFS(site, os.DirFS(fixture)))
+			testutil.Must(t, os.CopyFS(site, os.DirFS(fixture)))
 			keep(t, name, run(t, useMode, site))
 		})
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -122,15 +123,15 @@ func TestClusterProtocol(t *testing.T) {
 		return wire.dial(ctx, network, address)
 	}
 	streamed := len(contents(t, s))
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	s, err = remote.Dial(ctx, single)
-	must(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	if n := len(contents(t, s)); n != streamed {
 		t.Errorf("the log has %d entries without a stream, and %d with one", n, streamed)
 	}
 	for _, err := range s.Iterate(loadhint.HeadersOnly(ctx), 0, raidstorage.MaxTID) {
-		must(t, err)
+		testutil.Must(t, err)
 	}
 
 	stale, unknown := opts, opts

@@ -71,7 +71,7 @@ func (w *wiretap) cut() {
 func listen(t *testing.T) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	return l
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
@@ -61,7 +62,7 @@ func parseZEO(t *testing.T, sent *bytes.Buffer, fromClient bool, methods map[str
 	}
 	for body, err := frames.Next(); err == nil; body, err = frames.Next() {
 		m, err := d.Message(body)
-		must(t, err)
+		testutil.Must(t, err)
 		next := zeoMessage{fromClient, "call", m.Name, m.Args.Clone()}
 		switch {
 		case m.IsReply() && fromClient: // a keep-alive

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestRandomFaultsKeepTheContract accumulates random faults, powers off the leader, and heals the site.
@@ -49,7 +50,7 @@ func (h *history) run() {
 		host.snapshot()
 	}
 	if h.plan != noGuest && pick(h.changes, false, true) { // the later change then adds it
-		check(h.t, h.setGuest(false))
+		testutil.Must(h.t, h.setGuest(false))
 		h.completeChange()
 	}
 	leader, standby, third := h.roles()
@@ -142,7 +143,7 @@ func (h *history) revertHost() {
 		return
 	}
 	h.victim.revert()
-	check(h.t, h.victim.installFile())
+	testutil.Must(h.t, h.victim.installFile())
 	h.startVictim()
 }
 

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -38,8 +39,8 @@ type client struct {
 // startClients puts a machine with one client per database next to each host with a backend.
 func (s *site) startClients() {
 	log, err := os.Create(filepath.Join(s.logs, "clients.log"))
-	check(s.t, err)
-	s.t.Cleanup(func() { check(s.t, log.Close()) })
+	testutil.Must(s.t, err)
+	s.t.Cleanup(func() { testutil.Must(s.t, log.Close()) })
 	s.ledger = hosttest.NewLedger(s.t)
 	var addresses []string
 	for _, h := range s.replicas() {
@@ -83,15 +84,15 @@ func clientDialer() net.Dialer {
 func (s *site) leaveVoted(h *host, database string) storage.Txn {
 	t, ctx := s.t, s.t.Context()
 	db, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{h.node.address(zeoPort)}, Storage: database, Dial: s.operator.dialer(clientDialer())})
-	check(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { _ = db.Close() }) // the connection may be lost
 	oids, err := db.NewOIDs(ctx, 1)
-	check(t, err)
+	testutil.Must(t, err)
 	txn, err := db.Begin(ctx, storage.Meta{})
-	check(t, err)
-	check(t, txn.Store(ctx, oids[0], 0, []byte(storagetest.Pickled("voted"))))
+	testutil.Must(t, err)
+	testutil.Must(t, txn.Store(ctx, oids[0], 0, []byte(storagetest.Pickled("voted"))))
 	_, err = txn.Vote(ctx)
-	check(t, err)
+	testutil.Must(t, err)
 	s.step("vote through %s", h)
 	return txn
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const (
@@ -40,7 +41,7 @@ func allCommittedSince(clients []*client, since time.Time) (err error) {
 func (s *site) expectCommits(clients []*client, period time.Duration) {
 	s.t.Helper()
 	began := time.Now()
-	check(s.t, s.poll(period+recoveryTimeout, func() error {
+	testutil.Must(s.t, s.poll(period+recoveryTimeout, func() error {
 		if time.Since(began) < period {
 			return errors.New("the period has not ended")
 		}
@@ -147,6 +148,6 @@ func (s *site) expectRecovery() {
 	s.expectCommits(s.clients, 0)
 	s.awaitHealthy()
 	for _, h := range s.replicas() {
-		check(s.t, h.audit())
+		testutil.Must(s.t, h.audit())
 	}
 }

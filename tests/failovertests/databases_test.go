@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // guestDatabase has no clients, and comes and goes. The clients of the others must keep the contract meanwhile.
@@ -79,20 +80,20 @@ func (h *history) toggleGuest() {
 	if leader == nil {
 		return
 	}
-	check(h.t, h.setGuest(!h.hasGuest))
+	testutil.Must(h.t, h.setGuest(!h.hasGuest))
 	out, err := leader.command("reload")
 	h.step("reload on %s: %s", leader, out)
 	if _, st := h.leader(); err != nil && servesGuest(st) != h.hasGuest {
-		check(h.t, h.setGuest(!h.hasGuest))
+		testutil.Must(h.t, h.setGuest(!h.hasGuest))
 	}
 }
 
 // interruptChange begins to add or remove the guest database, and returns at a random step of that.
 func (h *history) interruptChange(leader *host, random *rand.Rand) (stop func()) {
-	check(h.t, h.setGuest(!h.hasGuest))
+	testutil.Must(h.t, h.setGuest(!h.hasGuest))
 	stop = background.Go(h.t.Context(), func(ctx context.Context) {
 		_, _ = h.zeoraidUntil(ctx, leader.commandLine("reload")...) // it gets no result
 	})
-	check(h.t, backoff.Sleep(h.t.Context(), time.Duration(random.IntN(800))*time.Millisecond))
+	testutil.Must(h.t, backoff.Sleep(h.t.Context(), time.Duration(random.IntN(800))*time.Millisecond))
 	return stop
 }

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // dnsMode is the behavior of a site's name server.
@@ -35,7 +37,7 @@ func newNameServer(t *testing.T, ns *namespace, hosts []*host) *nameServer {
 		d.names[h.domainName()] = h.node
 	}
 	var conn net.PacketConn
-	check(t, ns.do(func() (err error) {
+	testutil.Must(t, ns.do(func() (err error) {
 		conn, err = net.ListenPacket("udp4", operatorNode.address(53))
 		return err
 	}))
@@ -53,7 +55,7 @@ func newNameServer(t *testing.T, ns *namespace, hosts []*host) *nameServer {
 		}
 	})
 	t.Cleanup(func() {
-		check(t, conn.Close())
+		testutil.Must(t, conn.Close())
 		serving.Wait()
 	})
 	return d

@@ -43,10 +43,10 @@ func (s *site) equip(config string) string {
 	s.archives = s.t.TempDir()
 	for _, database := range databases() {
 		_, err := s.zeoraid("backup", "init", "-key-file", "backup.key", filepath.Join(s.archives, database))
-		check(s.t, err)
+		testutil.Must(s.t, err)
 	}
 	s.issueCertificates()
-	check(s.t, run("sh", "-ec", `cd "$0"; mkdir run log spool verify mnt; echo '#!/bin/sh' >notify; chmod +x notify; chown -R "$1" . "$2"`,
+	testutil.Must(s.t, run("sh", "-ec", `cd "$0"; mkdir run log spool verify mnt; echo '#!/bin/sh' >notify; chmod +x notify; chown -R "$1" . "$2"`,
 		s.home, serverOwner, s.archives))
 	for _, h := range s.hosts {
 		h.writeEtc("boot", "mount --bind '"+s.archives+"' mnt\n"+`set -- setpriv --reuid 65534 --regid 65534 --clear-groups "$@"`)
@@ -68,15 +68,15 @@ func (s *site) issueCertificates() {
 			leaf.NotBefore, leaf.NotAfter = time.Now().Add(start), time.Now().Add(start+2*year)
 			var err error
 			leaf.Raw, err = x509.CreateCertificate(rand.Reader, &leaf, authority.Leaf, &c.Key.PublicKey, authority.Key)
-			check(s.t, err)
+			testutil.Must(s.t, err)
 			path := filepath.Join(s.home, name)
 			(&testutil.Certificate{Leaf: &leaf, Key: c.Key}).Write(s.t, path+".pem"+suffix, path+".key")
 		}
 	}
 	own, err := tls.LoadX509KeyPair(s.home+"/server.pem", s.home+"/server.key")
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	trusted, err := os.ReadFile(s.home + "/ca.pem")
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.clientTLS = &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: x509.NewCertPool(), ServerName: "site.test"}
 	s.clientTLS.RootCAs.AppendCertsFromPEM(trusted)
 }

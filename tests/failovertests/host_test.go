@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // initScript is process 1 of a host. It mounts the host's files, and supervises the server.
@@ -64,7 +65,7 @@ func (h *host) peers() []*host {
 }
 
 func (h *host) writeEtc(name, text string) {
-	check(h.site.t, os.WriteFile(filepath.Join(h.dir, name), []byte(text+"\n"), 0o644))
+	testutil.Must(h.site.t, os.WriteFile(filepath.Join(h.dir, name), []byte(text+"\n"), 0o644))
 }
 
 // start powers the host on if necessary, and starts the server.
@@ -75,7 +76,7 @@ func (h *host) start(flags ...string) {
 		h.ns = s.network.attach(h.node)
 	}
 	log, err := os.OpenFile(h.logPath(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	defer log.Close()
 	cmd := exec.Command("sh", "-c", initScript, "init", h.dir, h.disk.Dir, s.home,
 		program, "serve", "-config", "zeoraid.conf", "-host", h.name)
@@ -84,7 +85,7 @@ func (h *host) start(flags ...string) {
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + s.home, "HTTPS_PROXY=" + proxy, "HTTP_PROXY=" + proxy}
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	check(s.t, h.ns.do(func() (err error) {
+	testutil.Must(s.t, h.ns.do(func() (err error) {
 		h.init, err = hosttest.Launch(cmd) // powerOff closes it
 		return err
 	}))
@@ -95,7 +96,7 @@ func (h *host) stop() {
 	h.site.step("stop %s", h)
 	ctx, cancel := context.WithTimeout(h.site.t.Context(), recoveryTimeout)
 	defer cancel()
-	check(h.site.t, h.init.Signal(syscall.SIGTERM))
+	testutil.Must(h.site.t, h.init.Signal(syscall.SIGTERM))
 	if h.init.AwaitExit(ctx) != nil {
 		h.site.t.Fatalf("host %s did not stop within %v", h, recoveryTimeout)
 	}
@@ -117,16 +118,16 @@ func (h *host) powerOff() {
 
 // terminate ends process 1, and with it every process of the host.
 func (h *host) terminate() {
-	check(h.site.t, h.init.Close())
+	testutil.Must(h.site.t, h.init.Close())
 	h.init = nil
 }
 
 // processes returns the ids of the processes in the host's PID namespace.
 func (h *host) processes() (pids []int) {
 	own, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", h.init.Pid()))
-	check(h.site.t, err)
+	testutil.Must(h.site.t, err)
 	entries, err := os.ReadDir("/proc")
-	check(h.site.t, err)
+	testutil.Must(h.site.t, err)
 	for _, entry := range entries {
 		ns, _ := os.Readlink("/proc/" + entry.Name() + "/ns/pid") // empty unless it is a live process
 		if pid, err := strconv.Atoi(entry.Name()); err == nil && ns == own {
@@ -144,22 +145,22 @@ func (h *host) snapshot() {
 			defer syscall.Kill(pid, syscall.SIGCONT)
 		}
 	}
-	check(h.site.t, run("cp", "-aT", h.disk.Dir, filepath.Join(h.dir, "snapshot")))
+	testutil.Must(h.site.t, run("cp", "-aT", h.disk.Dir, filepath.Join(h.dir, "snapshot")))
 }
 
 // revert powers the host off, and restores its snapshot.
 func (h *host) revert() {
 	h.powerOff()
 	h.site.step("revert %s to its snapshot", h)
-	check(h.site.t, run("find", h.disk.Dir, "-mindepth", "1", "-delete"))
-	check(h.site.t, run("cp", "-aT", filepath.Join(h.dir, "snapshot"), h.disk.Dir))
+	testutil.Must(h.site.t, run("find", h.disk.Dir, "-mindepth", "1", "-delete"))
+	testutil.Must(h.site.t, run("cp", "-aT", filepath.Join(h.dir, "snapshot"), h.disk.Dir))
 	h.full, h.reverted = false, true
 }
 
 // stateFiles returns the files in the host's state directories that match a pattern.
 func (h *host) stateFiles(pattern string) []string {
 	paths, err := filepath.Glob(filepath.Join(h.disk.Dir, "*-state", pattern))
-	check(h.site.t, err)
+	testutil.Must(h.site.t, err)
 	return paths
 }
 

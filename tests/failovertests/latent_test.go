@@ -102,7 +102,7 @@ func (s *site) expectSurvival(h *host, restart bool, resumeClients func()) {
 	lost.powerOff()
 	resumeClients()
 	s.awaitCommits()
-	check(s.t, lost.peers()[0].audit())
+	testutil.Must(s.t, lost.peers()[0].audit())
 	s.awaitBackup()
 	lost.start()
 }
@@ -112,7 +112,7 @@ func (h *host) restart() {
 	h.site.step("restart the server of %s", h)
 	starts := func() int {
 		log, err := os.ReadFile(h.logPath())
-		check(h.site.t, err)
+		testutil.Must(h.site.t, err)
 		return strings.Count(string(log), "init: starting")
 	}
 	before := starts()
@@ -138,7 +138,7 @@ func (s *site) latentFaults() (all []latentFault) {
 		info, err := os.Stat(filepath.Join(s.hosts[0].disk.Dir, path))
 		shared := strings.HasPrefix(path, "mnt") // only its mount belongs to one host
 		if !shared {
-			check(s.t, err)
+			testutil.Must(s.t, err)
 			add("is missing", `mv $p $p.aside`, putBack)
 			add("belongs to root", `chown 0:0 $p; chmod go= $p`, `chown `+serverOwner+` $p`)
 		}
@@ -175,7 +175,7 @@ func (s *site) latentFaults() (all []latentFault) {
 // It omits the backends of the second database, which repeat those of the first.
 func (s *site) namedPaths() []string {
 	config, err := os.ReadFile(filepath.Join(s.home, "zeoraid.conf"))
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	paths := []string{"zeoraid.conf"}
 	for _, match := range regexp.MustCompile(`(?:\$CONFIG_DIR|`+regexp.QuoteMeta(s.home)+`)/(\S+)`).FindAllStringSubmatch(string(config), -1) {
 		paths = append(paths, match[1], filepath.Dir(match[1]))

@@ -97,13 +97,6 @@ func unmountAll(dir string) {
 	_ = unix.Unmount(dir, unix.MNT_DETACH) // otherwise it ends with the namespace
 }
 
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // run runs a program, and includes its output in the error.
 func run(name string, args ...string) error {
 	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {

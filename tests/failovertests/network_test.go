@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // node is a machine of a site, identified by the last byte of its address. The hosts are 1 to 3.
@@ -80,7 +81,7 @@ func newNetwork(t *testing.T) *network {
 // attach gives a node a new namespace, which knows no earlier connections.
 func (n *network) attach(id node) *namespace {
 	ns, err := newNamespace(id.ip())
-	check(n.t, err)
+	testutil.Must(n.t, err)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.nodes[id] = ns
@@ -102,7 +103,7 @@ func (n *network) attach(id node) *namespace {
 func (n *network) detach(id node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	check(n.t, n.nodes[id].close())
+	testutil.Must(n.t, n.nodes[id].close())
 	delete(n.nodes, id)
 }
 

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const requestTimeout = 10 * time.Second
@@ -117,7 +118,7 @@ func (s *site) roles() (leader, standby, third *host) {
 func (s *site) switchover(to *host) {
 	s.step("switch over to %s", to)
 	_, err := to.command("switchover", to.name)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.awaitHealthy()
 }
 
@@ -164,9 +165,9 @@ func (h *host) leadRaft() {
 func (h *host) callEtcd(method, request string) ([]byte, error) {
 	dir := h.stateFiles("etcd")[0]
 	certificate, err := tls.LoadX509KeyPair(dir+"/host.pem", dir+"/host.pem")
-	check(h.site.t, err)
+	testutil.Must(h.site.t, err)
 	authorities, err := os.ReadFile(dir + "/authorities.pem")
-	check(h.site.t, err)
+	testutil.Must(h.site.t, err)
 	config := &tls.Config{Certificates: []tls.Certificate{certificate}, RootCAs: x509.NewCertPool(), ServerName: "zeoraid.invalid"}
 	config.RootCAs.AppendCertsFromPEM(authorities)
 	url := "https://" + h.node.address(etcdClientPort) + "/v3/maintenance/" + method

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // logDir returns an empty directory for the logs of a test.
@@ -19,8 +21,8 @@ func logDir(t *testing.T) string {
 		return t.TempDir()
 	}
 	dir := filepath.Join(parent, t.Name())
-	check(t, os.RemoveAll(dir))
-	check(t, os.MkdirAll(dir, 0o755))
+	testutil.Must(t, os.RemoveAll(dir))
+	testutil.Must(t, os.MkdirAll(dir, 0o755))
 	return dir
 }
 
@@ -36,7 +38,7 @@ func (s *site) step(format string, args ...any) {
 
 // report saves the steps. After a failure, it prints each host's status and the end of its log.
 func (s *site) report() {
-	check(s.t, os.WriteFile(filepath.Join(s.logs, "steps"), []byte(strings.Join(s.steps, "\n")+"\n"), 0o644))
+	testutil.Must(s.t, os.WriteFile(filepath.Join(s.logs, "steps"), []byte(strings.Join(s.steps, "\n")+"\n"), 0o644))
 	if !s.t.Failed() {
 		return
 	}

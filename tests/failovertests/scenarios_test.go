@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Without rule H24: The clients of a former leader read stale data and cannot commit, although its
@@ -36,8 +37,8 @@ func TestLeaderWithoutEtcdKeepsServing(t *testing.T) {
 	standby.blockEtcd()
 	s.expectCommits(s.clients, contractTime)
 	_, err := leader.get("/servingz")
-	check(t, err)
-	check(t, leader.checkWarning(true))
+	testutil.Must(t, err)
+	testutil.Must(t, leader.checkWarning(true))
 	s.expectRecovery()
 }
 
@@ -216,12 +217,12 @@ func TestCutOffStandbyWithTheOnlyCopyOfOneDatabaseTakesOver(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	leader, standby, _ := s.roles()
 	_, err := leader.command("disable", "-mirror", "2", leader.backend)
-	check(t, err)
+	testutil.Must(t, err)
 	voted := s.leaveVoted(standby, "2") // so that no later vote finds the backend unreachable
 	leader.cutFrom(standby)
 	t.Cleanup(background.Go(t.Context(), func(ctx context.Context) { _, _ = voted.Finish(ctx) })) // it may fail
 	s.expectCommits(s.clients, contractTime/3)
-	check(t, standby.audit())
+	testutil.Must(t, standby.audit())
 	s.await(recoveryTimeout, "a warning about the link", func() error {
 		if line, _ := standby.statusLine(); !strings.Contains(line, "cannot connect to the cluster port of host "+leader.name) {
 			return errors.New(line)

@@ -108,10 +108,10 @@ func (s *site) install(options siteOptions) {
 		}
 	}
 	_, err := s.zeoraid(append(args, "-hosts", strings.Join(replicas, ","), s.home+"/db1")...)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	path := filepath.Join(s.home, "zeoraid.conf")
 	config, err := os.ReadFile(path)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	_, section, _ := strings.Cut(string(config), "<raidstorage 1>")
 	config = append(config, "<raidstorage 2>"+strings.ReplaceAll(section, "/db1/", "/db2/")...)
 	if options.equipped {
@@ -121,9 +121,9 @@ func (s *site) install(options siteOptions) {
 	if options.guest {
 		s.guestSection = "<raidstorage " + guestDatabase + ">" + strings.ReplaceAll(section, "/db1/", "/guest/")
 	}
-	check(s.t, os.WriteFile(path, []byte(s.config+s.guestSection), 0o600))
+	testutil.Must(s.t, os.WriteFile(path, []byte(s.config+s.guestSection), 0o600))
 	for _, h := range s.hosts {
-		check(s.t, run("cp", "-aT", s.home, h.disk.Dir))
+		testutil.Must(s.t, run("cp", "-aT", s.home, h.disk.Dir))
 	}
 }
 

@@ -23,11 +23,10 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // killEnv makes this test binary run as the process to be killed. That process opens a mirror of
@@ -57,7 +56,7 @@ func TestMain(m *testing.M) {
 		os.Exit(killPackChild(dir))
 	}
 	_ = flag.Set("test.parallel", "4") // the tests of slow links only wait; the command line overrides this
-	goleak.VerifyTestMain(m)
+	testutil.RunWithLeakCheck(m)
 }
 
 // TestKillWorkload runs the workload of the kill test and stops it cleanly. Its reports must be

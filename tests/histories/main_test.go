@@ -5,8 +5,8 @@ package histories_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // With the tags, kill_child_test.go has a TestMain that also runs the processes to be killed.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }

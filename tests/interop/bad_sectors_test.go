@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // sector is a place that the device cannot read.
@@ -28,10 +29,11 @@ type sector struct {
 // newSectorSite returns a running site whose first backend and state directory are in a new directory of disk.
 func newSectorSite(t *testing.T, disk *disktest.Disk) (s *checkedSite, stateDir string) {
 	dir, err := os.MkdirTemp(disk.Dir, "site")
-	check(t, err)
+	testutil.Must(t, err)
 	s = newCheckedSite(t, dir, checkedFile("second", t.TempDir()))
 	stateDir = filepath.Join(dir, "state")
-	check(t, os.WriteFile(s.conf, []byte(strings.Replace(string(read(t, s.conf)), filepath.Dir(s.conf)+"/state", stateDir, 1)), 0o600))
+	testutil.Must(t,
+		os.WriteFile(s.conf, []byte(strings.Replace(string(read(t, s.conf)), filepath.Dir(s.conf)+"/state", stateDir, 1)), 0o600))
 	s.start()
 	s.python(s.server.zeo, "write:ours")
 	return s, stateDir
@@ -53,7 +55,7 @@ func (s *checkedSite) backendFiles() (all []sector) {
 // stateFiles returns a sector of every file in a state directory, so that no new kind is overlooked.
 func stateFiles(t *testing.T, dir string) (all []sector) {
 	entries, err := os.ReadDir(dir)
-	check(t, err)
+	testutil.Must(t, err)
 	for _, e := range entries {
 		if path := filepath.Join(dir, e.Name()); e.Type().IsRegular() && len(read(t, path)) > 0 {
 			all = append(all, sector{path: path, lost: e.Name() == "server.json" || e.Name() == "growth.log"})
@@ -65,7 +67,7 @@ func stateFiles(t *testing.T, dir string) (all []sector) {
 // wantScrubToFind breaks the sectors, which must bring a scrub forward unless one is due, and checks the result of that.
 func (s *checkedSite) wantScrubToFind(disk *disktest.Disk, cached bool, sectors func() []sector) {
 	t, before := s.t, s.status()
-	check(t, s.server.Signal(syscall.SIGSTOP)) // so that the scrub begins after the last
+	testutil.Must(t, s.server.Signal(syscall.SIGSTOP)) // so that the scrub begins after the last
 	broken := sectors()
 	for _, x := range broken {
 		disk.BreakSectorBelow(x.path, x.offset, cached)
@@ -73,7 +75,7 @@ func (s *checkedSite) wantScrubToFind(disk *disktest.Disk, cached bool, sectors 
 			t.Errorf("%s is still readable", x.path)
 		}
 	}
-	check(t, s.server.Signal(syscall.SIGCONT))
+	testutil.Must(t, s.server.Signal(syscall.SIGCONT))
 	s.await("a scrub", func(m admin.Mirror) bool { return m.Scrub != nil && m.Scrub.Runs > 0 })
 
 	after := s.status()
@@ -116,8 +118,8 @@ func TestBadSectorsInEveryKindOfFile(t *testing.T) {
 			s, stateDir := newSectorSite(t, disk)
 			s.server.expect(s.ctx, t, 0, "", "pack", "-days", "0")
 			s.stop() // which saves the index and the checkpoint
-			check(t, os.WriteFile(s.file+".damaged0", []byte("what a repair has replaced"), 0o600))
-			check(t, os.WriteFile(s.file+".tr0", read(t, s.file), 0o600))
+			testutil.Must(t, os.WriteFile(s.file+".damaged0", []byte("what a repair has replaced"), 0o600))
+			testutil.Must(t, os.WriteFile(s.file+".tr0", read(t, s.file), 0o600))
 			s.start()
 			middle, blob := s.locate("ours")
 			s.wantScrubToFind(disk, cached, func() []sector {
@@ -143,7 +145,7 @@ func TestBadSectorsInEveryKindOfFile(t *testing.T) {
 				s.stop()
 				middle, blob := s.locate("ours")
 				blobs, err := filepath.Glob(filepath.Dir(filepath.Dir(blob)) + "/*/*.blob")
-				check(t, errors.Join(err, os.Remove(s.file+".sums"), os.Remove(s.file+".blobsums")))
+				testutil.Must(t, errors.Join(err, os.Remove(s.file+".sums"), os.Remove(s.file+".blobsums")))
 				s.start()
 				s.wantScrubToFind(disk, cached, func() []sector {
 					if place != "middle" {
@@ -204,7 +206,7 @@ func TestBadSectorsInAnArchiveAreNamedAndReplaced(t *testing.T) {
 	}
 	find := func(pattern string) []string {
 		paths, err := filepath.Glob(filepath.Join(dir, pattern))
-		check(t, err)
+		testutil.Must(t, err)
 		return paths
 	}
 	backup("init", dir)
@@ -228,7 +230,7 @@ func TestBadSectorsInAnArchiveAreNamedAndReplaced(t *testing.T) {
 	wantNamed(header, blob)
 
 	for _, result := range append(find("base/*/verified-*"), find("base/*/failed-*")...) { // the server's verification is then due
-		check(t, os.Remove(result))
+		testutil.Must(t, os.Remove(result))
 	}
 	s.start()
 	s.await("the next verification", func(admin.Mirror) bool { return len(find("base/*/verified-*")) > 0 })

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // hiddenSumsCommit is version 0.7.0, which keeps the sums of the blobs in the blob directory.
@@ -20,8 +21,8 @@ func (s *checkedSite) wantBlobsChecked(names ...string) {
 	for _, name := range names {
 		_, blob := s.locate(name)
 		repaired := s.remember(blob)
-		check(s.t, os.Chmod(blob, 0o600))
-		check(s.t, os.Truncate(blob, 100))
+		testutil.Must(s.t, os.Chmod(blob, 0o600))
+		testutil.Must(s.t, os.Truncate(blob, 100))
 		s.python(s.server.zeo, "read:"+name)
 		repaired()
 	}
@@ -41,11 +42,11 @@ func TestBlobsStayCheckedThroughTheMoveOfTheirSums(t *testing.T) {
 	table := read(t, released)
 	for step, files := range []map[string][]byte{{moved: nil}, {moved: nil, moved + ".tmp": table[:100]}, {moved: nil, moved + ".tmp": table}, {}} {
 		t.Log("step", step)
-		check(t, os.WriteFile(released, table, 0o600))
+		testutil.Must(t, os.WriteFile(released, table, 0o600))
 		for path, contents := range files {
-			check(t, os.RemoveAll(path))
+			testutil.Must(t, os.RemoveAll(path))
 			if contents != nil {
-				check(t, os.WriteFile(path, contents, 0o600))
+				testutil.Must(t, os.WriteFile(path, contents, 0o600))
 			}
 		}
 		s.start()
@@ -77,7 +78,7 @@ func TestRoundTripThroughRelStorageIsNotRepaired(t *testing.T) {
 				t.Fatalf("RelStorage has not just reordered the records: %d bytes, then %d", len(before), len(converted))
 			}
 			if replaced == "both" {
-				check(t, os.WriteFile(second+"/Data.fs", converted, 0))
+				testutil.Must(t, os.WriteFile(second+"/Data.fs", converted, 0))
 			}
 			s.start()
 			s.python(s.server.zeo, "read:by Python", "read:ours")
@@ -98,8 +99,8 @@ func (s *checkedSite) relStorageRoundTrip() {
 	s.t.Helper()
 	dir := s.t.TempDir()
 	script, err := filepath.Abs("testdata/relstorage_trip.py")
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	must(s.t, dir, interpreter(s.t, "RAIDSTORAGE_TOOLS"), script, s.dir)
 	must(s.t, dir, build(s.ctx, s.t), "fs", "rechecksum", "back.fs", "new.fs")
-	check(s.t, os.WriteFile(s.file, read(s.t, dir+"/new.fs"), 0))
+	testutil.Must(s.t, os.WriteFile(s.file, read(s.t, dir+"/new.fs"), 0))
 }

@@ -35,7 +35,7 @@ func newCheckedSite(t *testing.T, dir, second string) *checkedSite {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
 	s := &checkedSite{t: t, ctx: ctx, dir: dir, file: filepath.Join(dir, "Data.fs"), conf: filepath.Join(t.TempDir(), "zeo.conf")}
-	check(t, os.WriteFile(s.conf, fmt.Appendf(nil, `<zeo>
+	testutil.Must(t, os.WriteFile(s.conf, fmt.Appendf(nil, `<zeo>
   address %s
 </zeo>
 <admin>
@@ -65,7 +65,7 @@ func (s *checkedSite) stop() { s.server.stop(s.ctx, s.t) }
 func (s *checkedSite) status() admin.Mirror {
 	s.t.Helper()
 	status, err := admin.Client{URL: s.server.admin}.Status(s.ctx)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	return status.Mirrors[0]
 }
 
@@ -114,7 +114,7 @@ func (s *checkedSite) locate(name string) (offset int, blob string) {
 	text := []byte("<" + name + " 5>")
 	offset = bytes.Index(read(s.t, s.file), text)
 	paths, err := filepath.Glob(s.dir + "/blobs" + strings.Repeat("/0x*", 8) + "/*.blob")
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	for _, path := range paths {
 		if offset > 0 && bytes.HasPrefix(read(s.t, path), text) {
 			return offset, path
@@ -139,10 +139,10 @@ func (s *checkedSite) remember(path string) func() {
 func (s *checkedSite) zero(offset, size int) {
 	s.t.Helper()
 	f, err := os.OpenFile(s.file, os.O_WRONLY, 0)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	defer f.Close()
 	_, err = f.WriteAt(make([]byte, size), int64(offset/size*size))
-	check(s.t, err)
+	testutil.Must(s.t, err)
 }
 
 // wantHealing starts the server, which must adopt the data without an alarm. It then zeroes size bytes at a
@@ -157,8 +157,8 @@ func (s *checkedSite) wantHealing(name string, size int) {
 	defer s.remember(s.file)()
 	defer s.remember(blob)()
 	s.zero(offset, size)
-	check(s.t, os.Chmod(blob, 0o600))
-	check(s.t, os.Truncate(blob, 100))
+	testutil.Must(s.t, os.Chmod(blob, 0o600))
+	testutil.Must(s.t, os.Truncate(blob, 100))
 
 	s.python(s.server.zeo, "read:"+name)
 	s.wantRepairs(2)
@@ -196,7 +196,7 @@ func TestFileHealsFromAPythonServer(t *testing.T) {
 	python := newRunzeo(t, t.TempDir())
 	s := newCheckedSite(t, t.TempDir(), fmt.Sprintf("<zeoclient second>\n server %s\n</zeoclient>", python.address))
 	s.python(python.dir, "write:packed", "pack", "write:later")
-	check(t, os.CopyFS(s.dir, os.DirFS(python.dir)))
+	testutil.Must(t, os.CopyFS(s.dir, os.DirFS(python.dir)))
 	python.start(s.ctx, t)
 	s.wantHealing("packed", 4096)
 	s.wantHealing("later", 4096)

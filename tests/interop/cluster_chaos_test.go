@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // chaos is a cluster under fault injection, with ZEO 6 and ZEO 5 clients that commit and read, each
@@ -173,5 +174,5 @@ func (h *clusterHost) adminCommand(ctx context.Context, verb string, args ...str
 // signal signals all processes of a host. Its watchdog would kill a server that is stopped alone.
 func (h *clusterHost) signal(s syscall.Signal) {
 	h.rig.t.Helper()
-	check(h.rig.t, h.raid.SignalGroup(s))
+	testutil.Must(h.rig.t, h.raid.SignalGroup(s))
 }

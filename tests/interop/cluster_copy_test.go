@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -78,7 +79,7 @@ func (s packagedSite) serve(m *machine) {
 	cmd.Env = append(os.Environ(), "TZ=UTC", "HOST="+m.name)
 	m.process = start(s.t, cmd)
 	go io.Copy(io.Discard, m.stdout)
-	check(s.t, m.AwaitListener(s.ctx, m.ip+embeddedAdmin))
+	testutil.Must(s.t, m.AwaitListener(s.ctx, m.ip+embeddedAdmin))
 }
 
 // startHost installs a configuration, and the token and the secret that launch has kept, and starts the service.

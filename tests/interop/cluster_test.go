@@ -15,6 +15,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // clusterRig is a cluster on this machine: etcd, and hosts with one file each. All are processes
@@ -112,7 +114,7 @@ func (c *clusterRig) startEtcd(ctx context.Context) {
 		go io.Copy(io.Discard, e.stdout)
 	}
 	for _, e := range started {
-		check(c.t, e.AwaitListener(ctx, e.client))
+		testutil.Must(c.t, e.AwaitListener(ctx, e.client))
 	}
 }
 

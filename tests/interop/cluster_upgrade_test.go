@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -215,18 +216,18 @@ func wantCachedLoads(ctx context.Context, t *testing.T, proxy string, leader *cl
 	const repeats = 50
 	loadsOfLeader := func() int64 {
 		status, err := (&admin.Client{URL: leader.admin}).Status(ctx)
-		check(t, err)
+		testutil.Must(t, err)
 		return status.Servers[0].Loads
 	}
 	s, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{proxy}})
-	check(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	last, err := s.LastTID(ctx)
-	check(t, err)
+	testutil.Must(t, err)
 	before := loadsOfLeader()
 	for range repeats {
 		_, err := s.LoadBefore(ctx, 0, last+1)
-		check(t, err)
+		testutil.Must(t, err)
 	}
 	if reached := loadsOfLeader() - before; reached >= repeats {
 		t.Errorf("%d loads through the proxy at %s caused %d at the leader", repeats, proxy, reached)

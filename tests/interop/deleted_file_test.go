@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // A deleted file is moved only if nothing else has it open, so no earlier work of the server may leave a descriptor behind.
@@ -20,7 +21,7 @@ func TestDeletedFileIsSavedOnAFullDiskAfterAllKindsOfMaintenance(t *testing.T) {
 	second := t.TempDir()
 	s := newCheckedSite(t, disk.Dir, checkedFile("second", second)+"\n<backup safe>\n url "+archive+"\n interval 100ms\n</backup>")
 	conf := bytes.Replace(read(t, s.conf), []byte(filepath.Dir(s.conf)), []byte(disk.Dir), 1) // or state-dir would take the copy
-	check(t, os.WriteFile(s.conf, conf, 0o600))
+	testutil.Must(t, os.WriteFile(s.conf, conf, 0o600))
 	if out, failure, status := output(t, s.dir, build(s.ctx, t), "backup", "init", archive); status != 0 {
 		t.Fatal(out, failure)
 	}
@@ -32,7 +33,7 @@ func TestDeletedFileIsSavedOnAFullDiskAfterAllKindsOfMaintenance(t *testing.T) {
 	s.wantRepairs(1)
 	s.server.expect(s.ctx, t, 0, "identical", "verify", "-blobs")
 	s.server.expect(s.ctx, t, 0, "", "disable", "second")
-	check(t, errors.Join(os.RemoveAll(second), os.Mkdir(second, 0o700)))
+	testutil.Must(t, errors.Join(os.RemoveAll(second), os.Mkdir(second, 0o700)))
 	s.server.expect(s.ctx, t, 0, "", "recover", "-wait", "second") // a copy as bytes
 	s.await("a verified backup", func(admin.Mirror) bool {
 		verified, _ := filepath.Glob(filepath.Join(archive, "base/*/verified-*"))
@@ -43,7 +44,7 @@ func TestDeletedFileIsSavedOnAFullDiskAfterAllKindsOfMaintenance(t *testing.T) {
 
 	want := read(t, s.file)
 	disk.Fill()
-	check(t, os.Remove(s.file))
+	testutil.Must(t, os.Remove(s.file))
 	s.stop()
 	if !bytes.Equal(read(t, s.file+".tr0"), want) {
 		t.Errorf("the saved file differs:\n%s", s.server.output())

@@ -102,7 +102,7 @@ func reserveSubnet(t *testing.T) string {
 
 func (r *embeddedRig) check(err error) {
 	r.t.Helper()
-	check(r.t, err)
+	testutil.Must(r.t, err)
 }
 
 // newMachine returns a machine at a new address. It has the disk of any earlier machine with that name.

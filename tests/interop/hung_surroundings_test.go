@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestHungSurroundings hangs each thing that the databases do not need, and never resumes it. Servers must
@@ -152,7 +153,7 @@ func (s *surroundings) checkContract() {
 	s.stallClients(m)
 	for command, want := range map[string]string{"check": " is valid: ", "status": "catalog", "reload": "no changes"} {
 		out, _ := s.command(command, "-config", m.path("zeoraid.conf")) // warnings change the exit status
-		check(s.t, containsAll(out, []string{want}))
+		testutil.Must(s.t, containsAll(out, []string{want}))
 	}
 	s.stop(m)
 	m.start()
@@ -165,9 +166,9 @@ func (s *surroundings) startAsAnotherUser() *machine {
 	m, amend := r.hosts[0], r.amend
 	r.amend = func(m *machine, text string) string { return amend(m, text) + "<runner>\nuser nobody\n</runner>\n" }
 	r.install(m)
-	check(s.t, os.MkdirAll(m.path("disk"), 0o700))
-	check(s.t, exec.Command("chown", "-R", "nobody", r.dir).Run())
-	check(s.t, os.Chmod(filepath.Dir(r.dir), 0o755))
+	testutil.Must(s.t, os.MkdirAll(m.path("disk"), 0o700))
+	testutil.Must(s.t, exec.Command("chown", "-R", "nobody", r.dir).Run())
+	testutil.Must(s.t, os.Chmod(filepath.Dir(r.dir), 0o755))
 	s.share.Hang()
 	m.start()
 	r.commit(m)
@@ -216,7 +217,7 @@ func (s *surroundings) command(args ...string) (output string, status error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), embeddedTimeout)
 	defer cancel()
 	p := hosttest.Start(s.t, s.surround(s.t.Context(), args))
-	check(s.t, p.AwaitExit(ctx))
+	testutil.Must(s.t, p.AwaitExit(ctx))
 	return p.Output(), p.Err()
 }
 
@@ -224,12 +225,12 @@ func (s *surroundings) command(args ...string) (output string, status error) {
 // point inside it. It is also the home directory.
 func (s *surroundings) unusedShare() {
 	fstab, link := filepath.Join(s.dir, "fstab"), filepath.Join(s.dir, "link")
-	check(s.t, os.Symlink(s.share.Dir, link))
+	testutil.Must(s.t, os.Symlink(s.share.Dir, link))
 	var lines []byte
 	for _, point := range []string{s.share.Dir, link, link + "/inner"} {
 		lines = fmt.Appendf(lines, "files:/share %s nfs nofail 0 0\n", point)
 	}
-	check(s.t, os.WriteFile(fstab, lines, 0o600))
+	testutil.Must(s.t, os.WriteFile(fstab, lines, 0o600))
 	s.wrapper = []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/fstab && exec "$@"`, fstab}
 	s.env = append(s.env, "HOME="+s.share.Dir)
 }
@@ -237,7 +238,7 @@ func (s *surroundings) unusedShare() {
 func (s *surroundings) archiveDirectory() {
 	for _, db := range embeddedDatabases() {
 		_, err := s.command("backup", "init", s.share.Dir+"/archive-"+db)
-		check(s.t, err)
+		testutil.Must(s.t, err)
 	}
 	s.backups += "<backup directory>\nurl " + s.share.Dir + "/archive-$DB\ninterval 1s\n</backup>\n"
 }
@@ -253,19 +254,19 @@ func (s *surroundings) backupSecrets() {
 // addBucket adds a backup to an endpoint that accepts connections and never answers.
 func (s *surroundings) addBucket(name, keys string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.t.Cleanup(func() { l.Close() })
 	s.backups += fmt.Sprintf("<backup %s>\nurl s3://%[1]s/$DB\nendpoint http://%s\nregion local\n%s\n</backup>\n", name, l.Addr(), keys)
 }
 
 func (s *surroundings) fullPipe() {
 	r, w, err := os.Pipe()
-	check(s.t, err)
-	s.t.Cleanup(func() { check(s.t, errors.Join(r.Close(), w.Close())) })
+	testutil.Must(s.t, err)
+	s.t.Cleanup(func() { testutil.Must(s.t, errors.Join(r.Close(), w.Close())) })
 	size, err := unix.FcntlInt(w.Fd(), unix.F_GETPIPE_SZ, 0)
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	_, err = w.Write(make([]byte, size))
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.output, s.env = w, append(s.env, "TZ=No/Where") // it causes the earliest warning
 }
 
@@ -286,19 +287,19 @@ func (s *surroundings) notifySocket() {
 // fullSocket returns the path of a datagram socket whose queue is full.
 func (s *surroundings) fullSocket() string {
 	dir, err := os.MkdirTemp("", "socket") // the test's own directory has too long a name
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	path := filepath.Join(dir, "s")
 	l, err := net.ListenPacket("unixgram", path)
-	check(s.t, err)
-	s.t.Cleanup(func() { check(s.t, errors.Join(l.Close(), os.RemoveAll(dir))) })
+	testutil.Must(s.t, err)
+	s.t.Cleanup(func() { testutil.Must(s.t, errors.Join(l.Close(), os.RemoveAll(dir))) })
 	for { // a single sender would fill its own buffer first
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-		check(s.t, err)
+		testutil.Must(s.t, err)
 		err = errors.Join(unix.Sendto(fd, []byte{0}, unix.MSG_DONTWAIT, &unix.SockaddrUnix{Name: path}), unix.Close(fd))
 		if errors.Is(err, unix.EAGAIN) {
 			return path
 		}
-		check(s.t, err)
+		testutil.Must(s.t, err)
 	}
 }
 
@@ -315,16 +316,16 @@ func (s *surroundings) stallClients(m *machine) {
 		{embeddedAdmin, "POST /reload HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{"},
 	} {
 		c, err := net.Dial("tcp", m.ip+client.port)
-		check(s.t, err)
+		testutil.Must(s.t, err)
 		s.t.Cleanup(func() { c.Close() })
 		_, err = io.WriteString(c, client.sends)
-		check(s.t, err)
+		testutil.Must(s.t, err)
 	}
 }
 
 func (s *surroundings) writeProgram(dir, last string) {
 	s.program = filepath.Join(dir, "on-event")
-	check(s.t, os.WriteFile(s.program, fmt.Appendf(nil, "#!/bin/sh\necho \"$@\" >>'%s'\n%s\n", s.alerts, last), 0o700))
+	testutil.Must(s.t, os.WriteFile(s.program, fmt.Appendf(nil, "#!/bin/sh\necho \"$@\" >>'%s'\n%s\n", s.alerts, last), 0o700))
 }
 
 func (s *surroundings) endlessProgram() {

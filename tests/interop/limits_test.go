@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -61,7 +62,7 @@ func TestLimitedClient(t *testing.T) {
 	for listen, size := range map[string]string{relaying: "0", caching: "4MB"} {
 		p := start(t, exec.CommandContext(r.ctx, current, "proxy", "-cache-size", size, "-ssl-certificate", own, "-ssl-authenticate", filepath.Join(dir, "report-ca.pem"), listen, one.ip+embeddedZEO))
 		go io.Copy(io.Discard, p.stdout)
-		check(t, p.AwaitListener(r.ctx, listen))
+		testutil.Must(t, p.AwaitListener(r.ctx, listen))
 	}
 	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", caching, "", "read", relaying, report, "read", one.ip+embeddedZEO, report)
 	audited(one, `action=undo`+from+`certificate=app via=two storage=catalog outcome=succeeded`)

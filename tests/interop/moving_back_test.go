@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // folderChange is the output of testdata/returned.py for a commit.
@@ -19,7 +20,7 @@ type folderChange struct{ OID, Before, TID, Time string }
 func (s *site) changeFolder(ctx context.Context, t *testing.T, verb string, args ...string) (c folderChange) {
 	t.Helper()
 	out := pythonOutput(ctx, t, "returned.py", append([]string{verb, s.address}, args...)...)
-	check(t, json.Unmarshal([]byte(out), &c))
+	testutil.Must(t, json.Unmarshal([]byte(out), &c))
 	return c
 }
 

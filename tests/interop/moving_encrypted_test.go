@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestASiteWithEncryptedRecordsMovesIn uses the section of docs/setups/other-storages.md that replaces <serverencryptingstorage>.
@@ -22,7 +23,7 @@ func TestASiteWithEncryptedRecordsMovesIn(t *testing.T) {
 	old, conf := filepath.Join(dir, "zeo.conf"), filepath.Join(dir, "zeoraid.conf")
 	pythonOutput(ctx, t, "encrypted.py", "create", filepath.Join(dir, "Data.fs"))
 	section := strings.ReplaceAll(manual.Find(t, "setups/other-storages.md", "pack-gc false").Text, "/srv/plone/var/filestorage", dir)
-	check(t, os.WriteFile(old, []byte("<zeo>\naddress "+freeAddress(t)+"\n</zeo>\n"+section), 0o600))
+	testutil.Must(t, os.WriteFile(old, []byte("<zeo>\naddress "+freeAddress(t)+"\n</zeo>\n"+section), 0o600))
 	if out, err := command(ctx, program, "init", "-from", old, "-config", conf, filepath.Join(dir, "second")).CombinedOutput(); err != nil {
 		t.Fatalf("%v:\n%s", err, out)
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestMigrationMirrorsTwoZEOServers uses the configuration of docs/setups/zeo-backends.md for two ZEO servers, one with
@@ -25,7 +26,7 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	first, second := newRunzeo(t, filepath.Join(t.TempDir(), "db1")), newRunzeo(t, filepath.Join(t.TempDir(), "db2"))
 	for _, server := range []*runzeo{first, second} {
 		catalog := fmt.Sprintf("<filestorage catalog>\npath %s/catalog.fs\nblob-dir %[1]s/catalog-blobs\n</filestorage>\n", server.dir)
-		check(t, os.WriteFile(server.conf, append(read(t, server.conf), catalog...), 0o600))
+		testutil.Must(t, os.WriteFile(server.conf, append(read(t, server.conf), catalog...), 0o600))
 		server.start(ctx, t)
 	}
 	visit := func(address string) [2]int {
@@ -135,7 +136,7 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	}
 
 	// A mirror that has run before starts without the second disk.
-	check(t, os.WriteFile(path, []byte(good), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte(good), 0o600))
 	s.types(ctx, t, "mv /mnt/disk2 /mnt/unmounted\nbin/zeoserver stop\nzeoraid serve -config etc/zeoraid.conf\n")
 	status := s.fails(ctx, t, onWideTerminal("zeoraid status -config etc/zeoraid.conf"))
 	if strings.Count(status, "is degraded") != 2 || !strings.Contains(status, "does not exist") {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // site is the starting point of docs/guide/moving.md: a buildout with one ZEO server for the storages 1 and
@@ -180,7 +181,7 @@ func (s *site) edit(t *testing.T, file string, pairs ...string) {
 		}
 		text = strings.ReplaceAll(text, old, s.replace.Replace(pair[1]))
 	}
-	check(t, os.WriteFile(path, []byte(text), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte(text), 0o600))
 }
 
 // quoted returns the command that a page quotes within a sentence, and that begins with prefix.

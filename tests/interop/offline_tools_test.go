@@ -62,7 +62,7 @@ func testOfflineTools(t *testing.T, python, tools string, treated int, want star
 	root := t.TempDir()
 	dirs := []string{filepath.Join(root, "first"), filepath.Join(root, "second")}
 	for _, dir := range dirs {
-		check(t, os.Mkdir(dir, 0o700))
+		testutil.Must(t, os.Mkdir(dir, 0o700))
 	}
 	s := newCheckedSite(t, dirs[0], checkedFile("second", dirs[1]))
 	s.start()
@@ -117,7 +117,7 @@ func (s *checkedSite) wantRefusedStart() {
 func (s *checkedSite) wantObjects(want map[storage.OID]string, dirs ...string) {
 	s.t.Helper()
 	client, err := zeoclient.Open(s.ctx, zeoclient.Options{Addresses: []string{s.server.zeo}})
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	if got := s.reachable(client); !maps.Equal(got, want) {
 		s.t.Fatalf("a client reads other data, in %d of %d objects:\n%s", len(got), len(want), s.server.output())
 	}
@@ -131,7 +131,7 @@ func (s *checkedSite) wantObjects(want map[storage.OID]string, dirs ...string) {
 func (s *checkedSite) reachableIn(dir string) map[storage.OID]string {
 	s.t.Helper()
 	file, err := filestorage.Open(s.ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{ReadOnly: true})
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	return s.reachable(file)
 }
 
@@ -143,10 +143,10 @@ func (s *checkedSite) reachable(db storage.Storage) map[storage.OID]string {
 	objects := make(map[storage.OID]string)
 	for todo := []storage.OID{0}; len(todo) > 0; todo = todo[1:] { // the objects form a tree
 		rev, err := db.LoadBefore(s.ctx, todo[0], storage.MaxTID)
-		check(s.t, err)
+		testutil.Must(s.t, err)
 		objects[todo[0]] = string(rev.Data)
 		todo, err = scanner.StrictReferences(todo, rev.Data)
-		check(s.t, err)
+		testutil.Must(s.t, err)
 	}
 	return objects
 }

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // deleteFolder creates and deletes a folder, with strings that are not ASCII. It prints the oid and both tids.
@@ -132,7 +134,7 @@ func startPython2Runzeo(ctx context.Context, t *testing.T) *runzeo {
 	s := newRunzeo(t, t.TempDir())
 	s.process = start(t, exec.CommandContext(ctx, oldPython(t, "zeo52"), "-m", "ZEO.runzeo", "-C", s.conf))
 	go io.Copy(io.Discard, s.process.stdout)
-	check(t, s.process.AwaitListener(ctx, s.address))
+	testutil.Must(t, s.process.AwaitListener(ctx, s.address))
 	return s
 }
 
@@ -164,7 +166,7 @@ func TestCommandsWorkOnAPython2Site(t *testing.T) {
 		server, replica := serveTwoFiles(ctx, t, t.TempDir(), "allow-python2-data on\n"), serveTwoFiles(ctx, t, dir)
 		follower := start(t, exec.CommandContext(ctx, server.program, "copy", "-follow", server.zeo, replica.zeo))
 		_, err := bufio.NewReader(follower.stdout).ReadString('\n')
-		check(t, err)
+		testutil.Must(t, err)
 		s := newPython2Site(ctx, t, server.zeo)
 		within(t, time.Minute, "the deletion is copied", func() bool { return strings.Contains(must(t, dir, s.program, "log", replica.zeo), "delete") })
 		must(t, dir, s.python, "-c", compareFiles, "left.fs")

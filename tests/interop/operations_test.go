@@ -33,7 +33,7 @@ func runOperations(ctx context.Context, t *testing.T, client, address string) (a
 	if err != nil {
 		t.Fatalf("operations.py: %v\n%s", err, stderr.String())
 	}
-	check(t, json.Unmarshal(out, &all))
+	testutil.Must(t, json.Unmarshal(out, &all))
 	return all
 }
 
@@ -46,8 +46,8 @@ func serveEmptyMirror(ctx context.Context, t *testing.T, spec serverSpec) (addre
 	s, err := startServer(ctx, spec, func(ctx context.Context, _ string, spec storageSpec) (raidstorage.Storage, error) {
 		return openFileMirror(ctx, spec)
 	})
-	check(t, err)
-	t.Cleanup(func() { check(t, s.close()) })
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, s.close()) })
 	return s.address
 }
 
@@ -98,7 +98,7 @@ func withIntendedDifferences(t *testing.T, oracle []operation) []operation {
 func TestTheManualListsTheIntendedDifferences(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/reference/compatibility.md")
-	check(t, err)
+	testutil.Must(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## Differences from `runzeo`\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	var got, want []string

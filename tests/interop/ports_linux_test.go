@@ -65,9 +65,9 @@ func loadHost(t *testing.T, listen, own, keys string) (context.Context, *config.
 		"<raidstorage 1>\n<filestorage a>\nhost one\npath %s/Data.fs\n</filestorage>\n"+
 		"<filestorage b>\nhost two\npath %[4]s/Data.fs\n</filestorage>\n</raidstorage>\n", listen, keys, own, dir)
 	path := filepath.Join(dir, "zeoraid.conf")
-	check(t, os.WriteFile(path, []byte(text), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte(text), 0o600))
 	cfg, err := config.Load(path, config.Options{Host: "one"})
-	check(t, err)
+	testutil.Must(t, err)
 	var names hostaddr.Cache
 	names.Restore(hostaddr.Table{"one.test": {netip.MustParseAddr("127.0.1.1")}, "two.test": {netip.MustParseAddr("192.0.2.2")}})
 	return hostaddr.With(t.Context(), &names), cfg
@@ -85,10 +85,10 @@ func TestPortsOpenOnlyTheConfiguredNetworks(t *testing.T) {
 	try := func(what, listen, own, keys string, want ...string) {
 		ctx, cfg := loadHost(t, listen, own, keys)
 		zeo, err := cfg.Server.Listen(ctx)
-		check(t, err)
+		testutil.Must(t, err)
 		wantReach(t, what, zeo[0], want...)
 		l, err := cfg.Admin.Listen(ctx)
-		check(t, err)
+		testutil.Must(t, err)
 		wantReach(t, what, l, want...)
 	}
 	try("IPv4", "0.0.0.0", privateIP, "", ipv4...)
@@ -103,7 +103,7 @@ func TestPortsOpenOnlyTheConfiguredNetworks(t *testing.T) {
 
 	ctx, cfg := loadHost(t, "0.0.0.0", privateIP, "listen 0.0.0.0")
 	l, err := config.ListenForHosts(ctx, cfg.Cluster)
-	check(t, err)
+	testutil.Must(t, err)
 	wantReach(t, "the cluster port", l, everywhere...)
 
 	must(t, "", "ip", "address", "del", "::1", "dev", "lo")
@@ -139,8 +139,8 @@ func TestCommandsFindAServerOnAllAddressesWithoutIPv6(t *testing.T) {
 	}
 	dir := t.TempDir()
 	text := "<zeo>\naddress [::]:8100\n</zeo>\n<admin>\naddress [::]:8180\ntoken-file " + dir + "/token\n</admin>\n<mappingstorage 1/>\n"
-	check(t, os.WriteFile(dir+"/zeo.conf", []byte(text), 0o600))
-	check(t, os.WriteFile(dir+"/token", []byte(strings.Repeat("t", 32)), 0o600))
+	testutil.Must(t, os.WriteFile(dir+"/zeo.conf", []byte(text), 0o600))
+	testutil.Must(t, os.WriteFile(dir+"/token", []byte(strings.Repeat("t", 32)), 0o600))
 	r := serve(t.Context(), t, "-config", dir+"/zeo.conf")
 	must(t, dir, r.program, "reload", "-config", "zeo.conf", "-admin", "[::1]:8180")
 	must(t, "", "ip", "address", "del", "::1", "dev", "lo")
@@ -162,7 +162,7 @@ func TestTheTokenGoesInClearTextOnlyToLoopback(t *testing.T) {
 	})
 	serveAt := func(ip string, handler http.Handler) *httptest.Server {
 		l, err := net.Listen("tcp", ip+":0")
-		check(t, err)
+		testutil.Must(t, err)
 		s := &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
 		t.Cleanup(s.Close)
 		return s
@@ -170,7 +170,7 @@ func TestTheTokenGoesInClearTextOnlyToLoopback(t *testing.T) {
 	remote, local := serveAt(privateIP, record), serveAt("127.0.0.1", record)
 	remote.Start()
 	local.Start()
-	check(t, os.Setenv("HTTP_PROXY", local.URL)) // this process runs no other test
+	testutil.Must(t, os.Setenv("HTTP_PROXY", local.URL)) // this process runs no other test
 
 	_, err := admin.Client{URL: remote.URL, Token: token}.Reload(t.Context(), true, nil)
 	if err == nil || !strings.Contains(err.Error(), "the token was not sent") {

@@ -31,7 +31,7 @@ type process struct {
 func start(t *testing.T, cmd *exec.Cmd) *process {
 	t.Helper()
 	stdin, err := cmd.StdinPipe()
-	check(t, err)
+	testutil.Must(t, err)
 	out, in := io.Pipe()
 	cmd.Stdout, cmd.Stderr = in, nil
 	p := &process{hosttest.Start(t, cmd), stdin, out}
@@ -43,24 +43,17 @@ func start(t *testing.T, cmd *exec.Cmd) *process {
 	return p
 }
 
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // output returns the standard error.
 func (p *process) output() string { return p.Output() }
 
 func (p *process) wait(ctx context.Context, t *testing.T) {
 	t.Helper()
-	check(t, p.Wait(ctx))
+	testutil.Must(t, p.Wait(ctx))
 }
 
 func (p *process) kill(ctx context.Context, t *testing.T) {
 	t.Helper()
-	check(t, p.Kill(ctx))
+	testutil.Must(t, p.Kill(ctx))
 }
 
 func startPython(ctx context.Context, t *testing.T, args ...string) *process {
@@ -147,7 +140,7 @@ func (s *runzeo) start(ctx context.Context, t *testing.T) {
 	t.Helper()
 	s.process = startPython(ctx, t, "-m", "ZEO.runzeo", "-C", s.conf)
 	go io.Copy(io.Discard, s.process.stdout)
-	check(t, s.process.AwaitListener(ctx, s.address))
+	testutil.Must(t, s.process.AwaitListener(ctx, s.address))
 }
 
 // stop kills the server without warning, like a power failure.
@@ -189,7 +182,7 @@ func (r *raid) expect(ctx context.Context, t *testing.T, code int, text, verb st
 
 func (r *raid) stop(ctx context.Context, t *testing.T) {
 	t.Helper()
-	check(t, r.Stop(ctx))
+	testutil.Must(t, r.Stop(ctx))
 }
 
 // startRaid serves the given configuration, and waits until the server is ready.

@@ -95,7 +95,7 @@ func TestAProxyLeavesAReadOnlyRunzeoForAWritableServer(t *testing.T) {
 	defer cancel()
 	reports, main := newRunzeo(t, t.TempDir()), newRunzeo(t, t.TempDir())
 	conf := fmt.Sprintf("<zeo>\n address %s\n read-only true\n</zeo>\n<mappingstorage 1/>\n", reports.address)
-	check(t, os.WriteFile(reports.conf, []byte(conf), 0o666))
+	testutil.Must(t, os.WriteFile(reports.conf, []byte(conf), 0o666))
 	reports.start(ctx, t)
 	proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{reports.address, main.address})
 	relaysTo := func(server *runzeo) func() bool {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // serveLargeBlobs serves two databases with the blobs of downloads.py.
@@ -43,7 +44,7 @@ func TestEmptyingTheBlobCacheCuresCorruptDownloads(t *testing.T) {
 	pythonOutput(ctx, t, "downloads.py", "cut", server.zeo, cache)
 	want("corrupt")
 	want("corrupt") // a restart alone does not help
-	check(t, os.RemoveAll(cache))
+	testutil.Must(t, os.RemoveAll(cache))
 	want("intact")
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/backup"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/metrics"
 )
 
@@ -41,13 +42,13 @@ func scrapeMetrics(r *trial) time.Duration {
 // transactWithBackup times the commits of the layout to an empty mirror, and its Close, which completes the backup.
 func transactWithBackup(r *trial) time.Duration {
 	archiver, err := archive.NewArchiver(archive.Dir(r.expand("$newArchive")), archive.Config{Options: archive.Options{TempDir: r.t.TempDir()}})
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	cfg := raidstorage.Config{StateDir: r.t.TempDir()}
 	for _, name := range []string{"a", "b"} {
 		dir := r.t.TempDir()
 		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"}))
 	}
 	mirror, err := backup.Open(r.ctx, cfg, map[string]*archive.Archiver{"local": archiver})
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	return r.timed(func() error { return errors.Join(commitLayout(r, mirror), mirror.Close()) })
 }

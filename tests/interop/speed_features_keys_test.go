@@ -89,7 +89,7 @@ func shuffledKeys(n int) []string {
 
 // timedAgain times the third run of work. In the second, a mirror still reads many records from its files.
 func timedAgain(r *trial, work func() error) time.Duration {
-	check(r.t, errors.Join(work(), work()))
+	testutil.Must(r.t, errors.Join(work(), work()))
 	return r.timed(work)
 }
 
@@ -136,7 +136,7 @@ func keysInPython(work string) action {
 	return func(r *trial) time.Duration {
 		printed := must(r.t, ".", testutil.Python(r.t), "testdata/features_keys.py", work, strconv.Itoa(r.db.n), r.t.TempDir())
 		seconds, err := strconv.ParseFloat(strings.TrimSpace(printed), 64)
-		check(r.t, err)
+		testutil.Must(r.t, err)
 		return time.Duration(seconds * float64(time.Second))
 	}
 }
@@ -206,8 +206,8 @@ type boltStore struct{ db *bbolt.DB }
 
 func newBoltStore(r *trial) boltStore {
 	db, err := bbolt.Open(r.t.TempDir()+"/bolt.db", 0o600, nil)
-	check(r.t, err)
-	r.t.Cleanup(func() { check(r.t, db.Close()) })
+	testutil.Must(r.t, err)
+	r.t.Cleanup(func() { testutil.Must(r.t, db.Close()) })
 	return boltStore{db}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -37,7 +38,7 @@ func libraryFeatures() []feature {
 func (r *trial) timed(work func() error) time.Duration {
 	runtime.GC()
 	before := processCPU(r.t, 0) + r.serverCPU()
-	check(r.t, work())
+	testutil.Must(r.t, work())
 	return processCPU(r.t, 0) + r.serverCPU() - before
 }
 
@@ -53,10 +54,10 @@ func (r *trial) openMirror(codec raidstorage.Codec) *raidstorage.Mirror {
 		cfg.Backends = append(cfg.Backends, backend)
 	}
 	mirror, err := raidstorage.Open(r.ctx, cfg)
-	check(r.t, err)
-	r.t.Cleanup(func() { check(r.t, mirror.Close()) })
+	testutil.Must(r.t, err)
+	r.t.Cleanup(func() { testutil.Must(r.t, mirror.Close()) })
 	_, err = mirror.Verify(r.ctx, raidstorage.VerifyOptions{Blobs: true})
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	return mirror
 }
 
@@ -95,7 +96,7 @@ func getAll(r *trial, s storage.Storage) time.Duration {
 
 func getOverZEO(r *trial) time.Duration {
 	client, err := zeoclient.Open(r.ctx, zeoclient.Options{Addresses: []string{r.expand("$mirror")}})
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	defer client.Close()
 	return getAll(r, client)
 }
@@ -175,7 +176,7 @@ func readLog(r *trial, log iter.Seq2[*storage.Transaction, error]) time.Duration
 
 func listHistory(r *trial, s storage.Storage) time.Duration {
 	historian, err := storage.Can[storage.Historian](s)
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	return r.timed(func() error {
 		_, err := historian.History(r.ctx, 1, r.layout.Revisions)
 		return err
@@ -192,10 +193,10 @@ func historyBelowCodec(r *trial) time.Duration {
 	r.empty = true
 	mirror := r.openMirror(unchangedRecords{})
 	source, err := filestorage.Open(r.ctx, r.expand("$file"), filestorage.Options{ReadOnly: true})
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	defer source.Close()
 	_, err = raidstorage.Copy(r.ctx, mirror, source, raidstorage.CopyOptions{})
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	return listHistory(r, mirror)
 }
 

@@ -228,13 +228,13 @@ func (r *trial) work(work, target string, pids ...string) time.Duration {
 	}
 	printed := r.python(work, append([]string{target, r.t.TempDir()}, pids...)...)
 	seconds, err := strconv.ParseFloat(strings.TrimSpace(printed), 64)
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	return time.Duration(seconds * float64(time.Second))
 }
 
 func (r *trial) python(work string, args ...string) string {
 	encoded, err := json.Marshal(r.layout)
-	check(r.t, err)
+	testutil.Must(r.t, err)
 	return must(r.t, ".", testutil.Python(r.t), append([]string{"testdata/features.py", work, string(encoded)}, args...)...)
 }
 
@@ -244,7 +244,7 @@ func (r *trial) database() string {
 	if _, err := os.Stat(dir); err != nil {
 		made := r.t.TempDir()
 		r.python("make", made)
-		check(r.t, os.Rename(made, dir))
+		testutil.Must(r.t, os.Rename(made, dir))
 	}
 	return dir
 }
@@ -260,7 +260,7 @@ func (r *trial) copyDatabase() string {
 // processCPU reads the clock of a process, which is more precise than the ticks in /proc. Pid 0 is this process.
 func processCPU(t *testing.T, pid int) time.Duration {
 	var now unix.Timespec
-	check(t, unix.ClockGettime(int32(^pid<<3|2), &now)) // the id that clock_getcpuclockid returns
+	testutil.Must(t, unix.ClockGettime(int32(^pid<<3|2), &now)) // the id that clock_getcpuclockid returns
 	return time.Duration(now.Nano())
 }
 
@@ -299,7 +299,7 @@ func (r *trial) serveMirrors(pairs ...[2]string) *raid {
 	r.values["admin"] = server.admin
 	testutil.Eventually(r.t, 5*time.Minute, 50*time.Millisecond, "all backends are in sync", func() bool {
 		status, err := admin.Client{URL: server.admin}.Status(r.ctx)
-		check(r.t, err)
+		testutil.Must(r.t, err)
 		for _, mirror := range status.Mirrors {
 			if mirror.Condition != "optimal" {
 				return false
@@ -344,8 +344,8 @@ func idleMirrors(r *trial) time.Duration {
 func (r *trial) startRunzeo() string {
 	server := newRunzeo(r.t, r.t.TempDir())
 	conf, err := os.ReadFile(server.conf)
-	check(r.t, err)
-	check(r.t, os.WriteFile(server.conf, []byte(strings.Replace(string(conf), "</zeo>", r.ssl+"</zeo>", 1)), 0o600))
+	testutil.Must(r.t, err)
+	testutil.Must(r.t, os.WriteFile(server.conf, []byte(strings.Replace(string(conf), "</zeo>", r.ssl+"</zeo>", 1)), 0o600))
 	if !r.empty {
 		r.run("cp -a $file $file.index $blobs " + server.dir)
 	}
@@ -358,7 +358,7 @@ func (r *trial) startRunzeo() string {
 func (r *trial) listen(address, program string, args ...string) *process {
 	p := start(r.t, exec.CommandContext(r.ctx, program, args...))
 	go io.Copy(io.Discard, p.stdout)
-	check(r.t, p.AwaitListener(r.ctx, address))
+	testutil.Must(r.t, p.AwaitListener(r.ctx, address))
 	return p
 }
 
@@ -399,7 +399,7 @@ func (r *trial) startS3() string {
 		program = strings.TrimSpace(must(r.t, ".", "../../.ci/s3", "versitygw"))
 	}
 	dir := r.t.TempDir()
-	check(r.t, os.Mkdir(dir+"/bucket", 0o700))
+	testutil.Must(r.t, os.Mkdir(dir+"/bucket", 0o700))
 	address := freeAddress(r.t)
 	r.listen(address, program, "--quiet", "--port", address,
 		"--access", os.Getenv("AWS_ACCESS_KEY_ID"), "--secret", os.Getenv("AWS_SECRET_ACCESS_KEY"), "posix", dir)
@@ -410,7 +410,7 @@ func (r *trial) startS3() string {
 func (r *trial) repozoRepository() string {
 	dir := r.database() + "/repozo"
 	if _, err := os.Stat(dir); err != nil {
-		check(r.t, os.Mkdir(dir, 0o700))
+		testutil.Must(r.t, os.Mkdir(dir, 0o700))
 		r.run(strings.Replace(repozoBackup, "$out", dir, 1))
 	}
 	return dir

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -100,7 +101,7 @@ func transactWithFeed(r *trial) time.Duration {
 	return r.timed(func() error {
 		received := make(chan error, 1)
 		go func() { received <- followCommits(r, mirror, commits) }()
-		check(r.t, commitLayout(r, mirror))
+		testutil.Must(r.t, commitLayout(r, mirror))
 		return <-received
 	})
 }

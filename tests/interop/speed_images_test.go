@@ -45,7 +45,7 @@ func TestSpeedOfUploadsBesideAnEditor(t *testing.T) {
 	for _, server := range []struct{ name, address string }{{"A mirror of two files", mirror.zeo}, {"`runzeo`", peer.address}} {
 		printed := must(t, ".", testutil.Python(t), "testdata/uploads.py", server.address, t.TempDir(), fmt.Sprint(uploaders), fmt.Sprint(seconds))
 		var result struct{ Rate, Median, P99 float64 }
-		check(t, json.Unmarshal([]byte(printed), &result))
+		testutil.Must(t, json.Unmarshal([]byte(printed), &result))
 		table += fmt.Sprintf("| %s | %.0f | %.0f ms | %.0f ms |\n", server.name, result.Rate, 1000*result.Median, 1000*result.P99)
 	}
 	fmt.Print(table)

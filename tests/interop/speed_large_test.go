@@ -169,9 +169,7 @@ func newLargeBench(t *testing.T, objects int, shape siteShape) *largeBench {
 
 func (b *largeBench) check(err error) {
 	b.t.Helper()
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	testutil.Must(b.t, err)
 }
 
 func (b *largeBench) fileSize() int64 { return size(b.t, b.dirs[0]+"/Data.fs") }
@@ -221,7 +219,7 @@ func (b *largeBench) firstStart() {
 	var server raid
 	peer := b.measure(1, func() {
 		server.process = b.startWatched(testutil.Python(b.t), "-m", "ZEO.runzeo", "-C", conf)
-		check(b.t, server.AwaitListener(b.ctx, address))
+		testutil.Must(b.t, server.AwaitListener(b.ctx, address))
 	})
 	server.stop(b.ctx, b.t) // replaces the index with Python's
 	ours := b.measure(1, func() { server = *b.serve(1, noScrub) })
@@ -483,7 +481,7 @@ func (b *largeBench) rsync(roundTrip time.Duration) consumption {
 	host, port, _ := net.SplitHostPort(address)
 	daemon := b.startWatched("rsync", "--daemon", "--no-detach", "--config", conf, "--address", host, "--port", port)
 	defer daemon.kill(b.ctx, b.t)
-	check(b.t, daemon.AwaitListener(b.ctx, address))
+	testutil.Must(b.t, daemon.AwaitListener(b.ctx, address))
 	link := newSlowLink(b.t, address, roundTrip)
 	evictBlobs(b.dirs[0])
 	return b.measureHosts([]*slowLink{link}, func() {

@@ -25,22 +25,22 @@ func TestScrubLeavesThePageCacheAsItIs(t *testing.T) {
 	cfg := raidstorage.Config{StateDir: t.TempDir()}
 	for _, name := range []string{"warm", "cold"} {
 		dir := filepath.Join(disk.Dir, name)
-		check(t, os.Mkdir(dir, 0o700))
+		testutil.Must(t, os.Mkdir(dir, 0o700))
 		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs"}))
 	}
 	cfg.Scrub = raidstorage.Scrub{Interval: time.Second, BytesPerSecond: 1 << 30}
 	m, err := raidstorage.Open(ctx, cfg)
-	check(t, err)
+	testutil.Must(t, err)
 	defer m.Close()
 	oids, err := m.NewOIDs(ctx, 2)
-	check(t, err)
+	testutil.Must(t, err)
 	var serial storage.TID
 	commit := func(recordSize, blobSize int) {
 		serial, err = storage.Update(ctx, m, storage.Meta{}, func(txn storage.Txn) error {
 			blob := strings.NewReader(strings.Repeat("b", blobSize))
 			return errors.Join(txn.Store(ctx, oids[0], serial, make([]byte, recordSize)), storage.StoreBlob(ctx, txn, oids[1], serial, []byte("blob"), blob))
 		})
-		check(t, err)
+		testutil.Must(t, err)
 	}
 	for i := range 40 {
 		commit(500_000, []int{1000, 100_000, 1_500_000}[i%3])
@@ -48,7 +48,7 @@ func TestScrubLeavesThePageCacheAsItIs(t *testing.T) {
 	commit(100, 100) // the periodic sample of blobs loads current records through the cache, so these are small
 	files := func(name string) []string {
 		blobs, err := filepath.Glob(filepath.Join(disk.Dir, name, "blobs") + strings.Repeat("/0x*", 9))
-		check(t, err)
+		testutil.Must(t, err)
 		return append(blobs, filepath.Join(disk.Dir, name, "Data.fs"))
 	}
 	pages := func() map[string]uint64 {

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -44,7 +45,7 @@ func localMirror(t *testing.T, dir string, codec raidstorage.Codec, backups ...r
 		cfg.Backends = append(cfg.Backends, b)
 	}
 	m := must(raidstorage.Open(t.Context(), cfg))(t)
-	t.Cleanup(func() { check(t, m.Close()) })
+	t.Cleanup(func() { testutil.Must(t, m.Close()) })
 	return m, newEnv(t, &database{owner: m, user: m})
 }
 
@@ -105,7 +106,7 @@ func TestLargeChangesKeepABlobWhoseDirectoryOneBackendHasLost(t *testing.T) {
 				e.commit(objects{oid: ""}) // no later revision has a blob
 				e.commit(manyWith("new"))
 			}
-			check(t, os.RemoveAll(filepath.Join(dir, loser+".blobs", "0x00")))
+			testutil.Must(t, os.RemoveAll(filepath.Join(dir, loser+".blobs", "0x00")))
 			if isRewind {
 				tid = e.rewind(tid).TID
 			} else {
@@ -127,7 +128,7 @@ func TestLargeRewindReportsAZODBBlobWithoutADirectory(t *testing.T) {
 	e.commit(objects{700: ""})
 	e.commit(manyWith("new"))
 	for _, name := range []string{"one", "two"} {
-		check(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
+		testutil.Must(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
 	}
 	if report, err := past.MirrorOf(m).Rewind(e.ctx, past.RewindOptions{To: to, DryRun: true}); report.MissingBlobs != 1 {
 		t.Errorf("got %+v, %v", report, err)
@@ -185,7 +186,7 @@ func checkBlobOfBackupIsKept(t *testing.T, record, change string) {
 		e.commit(manyWith("new"))
 	}
 	for _, name := range []string{"one", "two"} {
-		check(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
+		testutil.Must(t, os.RemoveAll(filepath.Join(dir, name+".blobs", "0x00")))
 	}
 	if change == "rewind" {
 		tid = e.rewind(tid).TID

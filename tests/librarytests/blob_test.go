@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -69,7 +70,7 @@ func loseBlobs(t *testing.T, path string) {
 		t.Fatal("there are no blob files")
 	}
 	for _, name := range files {
-		check(t, os.Remove(name))
+		testutil.Must(t, os.Remove(name))
 	}
 }
 
@@ -82,7 +83,7 @@ func TestBlobThatOneReplicaHasLostComesFromAnother(t *testing.T) {
 			start := e.commit(objects{1: "a"})
 			tid := e.putBlob(2, record, "blob")
 			if loseBlobs(t, s.path(loser)); record == noPickle {
-				check(t, os.RemoveAll(s.path(loser)+".blobs/0x00"))
+				testutil.Must(t, os.RemoveAll(s.path(loser)+".blobs/0x00"))
 			}
 			client := connect(t, zeoclient.Options{Addresses: []string{s.path("zeo")}})
 			for _, e.user = range []storage.Storage{s.mirror, s.mirror, client, client} {

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -28,7 +29,7 @@ func replaceOnDisk(t *testing.T, path, old, new string) {
 	at := bytes.Index(must(os.ReadFile(path))(t), []byte(old))
 	f := must(os.OpenFile(path, os.O_WRONLY, 0))(t)
 	_, err := f.WriteAt([]byte(new), int64(at))
-	check(t, errors.Join(err, f.Close()))
+	testutil.Must(t, errors.Join(err, f.Close()))
 }
 
 func commitText(t *testing.T, s storage.Storage, text string) storage.TID {
@@ -74,19 +75,19 @@ func TestCachedRecordsEndWithTheirFileContents(t *testing.T) {
 			case "commit":
 				commitText(t, s, "fresh")
 			case "pack":
-				check(t, s.Pack(ctx, storage.PackOptions{Through: second}))
+				testutil.Must(t, s.Pack(ctx, storage.PackOptions{Through: second}))
 				commitText(t, s, "fresh")
 			case "truncation":
-				check(t, s.TruncateAfter(ctx, first, second))
+				testutil.Must(t, s.TruncateAfter(ctx, first, second))
 				commitText(t, s, "fresh")
 			case "repair":
 				must(s.MendRecord(ctx, 0, second, []byte(storagetest.Pickled("stale")), []byte(storagetest.Pickled("fresh"))))(t)
 			case "replacement":
-				check(t, s.Close())
+				testutil.Must(t, s.Close())
 				if _, err := storage.Load(ctx, s, 0); !errors.Is(err, storage.ErrClosed) {
 					t.Errorf("a load from a closed file returned %v", err)
 				}
-				check(t, errors.Join(os.Remove(path), os.Remove(path+".index")))
+				testutil.Must(t, errors.Join(os.Remove(path), os.Remove(path+".index")))
 				s = open(t, path)
 				commitText(t, s, "first")
 				commitText(t, s, "fresh")
@@ -150,7 +151,7 @@ func TestCachedDamageDoesNotOutliveItsBackend(t *testing.T) {
 			break
 		}
 	}
-	check(t, m.Disable(t.Context(), "a", "damaged"))
+	testutil.Must(t, m.Disable(t.Context(), "a", "damaged"))
 	wantText(t.Context(), t, m, "sound")
 }
 
@@ -159,7 +160,7 @@ func TestCacheHidesNoEmptiedFileFromHealthChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, dir := cachingMirror(t, 0)
 		wantText(t.Context(), t, m, "sound")
-		check(t, os.Truncate(dir+"/a", 0))
+		testutil.Must(t, os.Truncate(dir+"/a", 0))
 		for range 5 {
 			wantText(t.Context(), t, m, "sound")
 			time.Sleep(time.Second)
@@ -190,7 +191,7 @@ func TestCallersOwnWhatGetReturns(t *testing.T) {
 	commitText(t, inMemory, "sound")
 	wrapper := retaining{files, must(storage.Load(t.Context(), files, 0))(t)}
 	for name, s := range map[string]storage.Storage{"files": files, "memory": inMemory, "wrapper": wrapper} {
-		check(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+		testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 			for range 4 {
 				data := must(tx.Get(0))(t)
 				if string(data) != storagetest.Pickled("sound") {

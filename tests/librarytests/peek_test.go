@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -16,7 +17,7 @@ func TestPeekSharesCachedRecordsButNeverWithGet(t *testing.T) {
 	for _, letter := range []string{"a", "b"} {
 		want := strings.Repeat(letter, 5000)
 		storagetest.Commit(t, m, objects{1: want})
-		check(t, storage.View(t.Context(), m, func(tx *storage.Tx) error {
+		testutil.Must(t, storage.View(t.Context(), m, func(tx *storage.Tx) error {
 			must(api.Peek(tx, 1))(t) // fills the cache
 			first := must(api.Peek(tx, 1))(t)
 			clear(must(tx.Get(1))(t))

@@ -25,10 +25,10 @@ import (
 func startRunzeo(t *testing.T, path string) (stop func()) {
 	conf := fmt.Sprintf("<zeo>\naddress %[1]s.sock\n</zeo>\n<filestorage>\npath %[1]s\nblob-dir %[1]s.blobs\npack-gc false\n</filestorage>\n"+
 		"<eventlog>\nlevel critical\n</eventlog>\n", path)
-	check(t, os.WriteFile(path+".conf", []byte(conf), 0o600))
+	testutil.Must(t, os.WriteFile(path+".conf", []byte(conf), 0o600))
 	cmd := exec.Command(testutil.Python(t), "-m", "ZEO.runzeo", "-C", path+".conf")
 	cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	check(t, cmd.Start())
+	testutil.Must(t, cmd.Start())
 	stop = sync.OnceFunc(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
@@ -54,7 +54,7 @@ func runzeo(cacheBytes int64, readFile bool) setup {
 			db.user = openFile(t, path, true)
 		}
 		db.restore = func(tid storage.TID) {
-			check(t, db.owner.Close())
+			testutil.Must(t, db.owner.Close())
 			stop()
 			restoreFile(t, path, tid)
 			stop = startRunzeo(t, path)
@@ -108,10 +108,10 @@ func TestFeedOutlastsTheRenamesOfPythonsPack(t *testing.T) {
 	client := connect(t, zeoclient.Options{Addresses: []string{path + ".sock"}})
 	e := newEnv(t, &database{owner: client, user: client, python: true})
 	tid := e.commit(objects{1: "a"})
-	check(t, os.Rename(path, path+".old"))
+	testutil.Must(t, os.Rename(path, path+".old"))
 	renamed := make(chan error, 1)
 	time.AfterFunc(50*time.Millisecond, func() { renamed <- os.Rename(path+".old", path) })
 	_, err := e.copyTo(memstorage.New("copy"))
-	check(t, errors.Join(err, <-renamed))
+	testutil.Must(t, errors.Join(err, <-renamed))
 	e.follow(tid - 1).want(tid)
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
@@ -18,8 +19,8 @@ func TestReadOnlyFileStaysReadableWithoutItsName(t *testing.T) {
 			t.Parallel()
 			e := newEnv(t, readOnlyFile(t))
 			tid := e.commit(objects{1: "a"})
-			check(t, e.owner.Close())
-			check(t, lose(e.user.Name()))
+			testutil.Must(t, e.owner.Close())
+			testutil.Must(t, lose(e.user.Name()))
 			e.equal("view", e.view(e.user, 1, 1), objects{1: "a"})
 			feed := e.follow(0)
 			feed.want(tid)

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -27,7 +25,7 @@ import (
 
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "8") // the tests mostly wait; the command line overrides this
-	goleak.VerifyTestMain(m)
+	testutil.RunWithLeakCheck(m)
 }
 
 // timeout limits each wait of a test.
@@ -50,15 +48,8 @@ type setup func(t *testing.T) *database
 func must[T any](v T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()
-		check(t, err)
+		testutil.Must(t, err)
 		return v
-	}
-}
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -70,22 +61,22 @@ func openFile(t *testing.T, path string, readOnly bool) *filestorage.Storage {
 	opts := fileOptions(path)
 	opts.ReadOnly = readOnly
 	s := must(filestorage.Open(t.Context(), path, opts))(t)
-	t.Cleanup(func() { check(t, s.Close()) })
+	t.Cleanup(func() { testutil.Must(t, s.Close()) })
 	return s
 }
 
 func truncate(t *testing.T, s storage.Storage, tid storage.TID) {
-	check(t, storage.Forwarder{Inner: s}.TruncateAfter(t.Context(), tid, must(s.LastTID(t.Context()))(t)))
+	testutil.Must(t, storage.Forwarder{Inner: s}.TruncateAfter(t.Context(), tid, must(s.LastTID(t.Context()))(t)))
 }
 
 // restoreFile replaces a file that is not open for writing with another one, which ends at tid.
 func restoreFile(t *testing.T, path string, tid storage.TID) {
 	data := must(os.ReadFile(path))(t)
-	check(t, os.Rename(path, path+".old"))
-	check(t, os.WriteFile(path, data, 0o600))
+	testutil.Must(t, os.Rename(path, path+".old"))
+	testutil.Must(t, os.WriteFile(path, data, 0o600))
 	s := openFile(t, path, false)
 	truncate(t, s, tid)
-	check(t, s.Close())
+	testutil.Must(t, s.Close())
 }
 
 func memory(t *testing.T) *database {
@@ -107,7 +98,7 @@ func readOnlyFile(t *testing.T) *database {
 			truncate(t, db.owner, tid)
 			return
 		}
-		check(t, db.owner.Close())
+		testutil.Must(t, db.owner.Close())
 		restoreFile(t, path, tid)
 		db.owner = openFile(t, path, false)
 	}
@@ -132,13 +123,13 @@ func (s *site) start(serve func(*site)) {
 		exporter := remote.NewExporter(func(ctx context.Context) (storage.Storage, error) {
 			return filestorage.Open(ctx, s.path(name), fileOptions(s.path(name)))
 		})
-		s.exporters[i], s.stops = exporter, append(s.stops, func() { check(s.t, exporter.Close()) })
+		s.exporters[i], s.stops = exporter, append(s.stops, func() { testutil.Must(s.t, exporter.Close()) })
 		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
 			return exporter.Export(ctx, 1)
 		}})
 	}
 	s.mirror = must(raidstorage.Open(s.t.Context(), cfg))(s.t)
-	s.stops = append(s.stops, func() { check(s.t, s.mirror.Close()) })
+	s.stops = append(s.stops, func() { testutil.Must(s.t, s.mirror.Close()) })
 	if serve != nil {
 		serve(s)
 	}
@@ -166,7 +157,7 @@ func (s *site) listen(name string, serve func(context.Context, net.Listener) err
 func (s *site) serveAt(name string, served storage.Storage) {
 	server := must(zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": served}, TempDir: s.dir}))(s.t)
 	s.listen(name, func(_ context.Context, l net.Listener) error { return server.Serve(l) })
-	s.stops = append(s.stops, func() { check(s.t, server.Close()) })
+	s.stops = append(s.stops, func() { testutil.Must(s.t, server.Close()) })
 }
 
 // The following functions each serve the mirror at the socket "zeo".
@@ -198,7 +189,8 @@ func standby(s *site) {
 	}
 	leader := start("leader", gateway.Config{})
 	fresh := func(context.Context, string) error { return nil }
-	check(s.t, leader.Lead(s.t.Context(), gateway.Leader{Term: 1, Storages: map[string]storage.Storage{"1": s.mirror}, Fresh: fresh}))
+	testutil.Must(s.t,
+		leader.Lead(s.t.Context(), gateway.Leader{Term: 1, Storages: map[string]storage.Storage{"1": s.mirror}, Fresh: fresh}))
 	s.listen("peers", func(_ context.Context, l net.Listener) error {
 		for {
 			nc, err := l.Accept()
@@ -223,7 +215,7 @@ func standby(s *site) {
 func connect(t *testing.T, opts zeoclient.Options) storage.Storage {
 	opts.TempDir, opts.DialTimeout = t.TempDir(), timeout
 	c := must(zeoclient.Open(t.Context(), opts))(t)
-	t.Cleanup(func() { check(t, c.Close()) })
+	t.Cleanup(func() { testutil.Must(t, c.Close()) })
 	return c
 }
 

@@ -65,7 +65,7 @@ func TestFeedReceivesARewindAsACommit(t *testing.T) {
 	feed := e.follow(e.commit(objects{1: "bad"}))
 	must(past.MirrorOf(e.owner).Rewind(e.ctx, past.RewindOptions{To: target}))(t)
 	got := objects{}
-	check(t, got.apply(feed.want(must(e.owner.LastTID(e.ctx))(t))))
+	testutil.Must(t, got.apply(feed.want(must(e.owner.LastTID(e.ctx))(t))))
 	e.equal("feed", got, objects{1: "good"})
 }
 
@@ -181,7 +181,7 @@ func TestFeedOfAReadOnlyFileOutlastsAbortsAndRenames(t *testing.T) {
 	e := newEnv(t, readOnlyFile(t))
 	feed := e.follow(0)
 	var writers errgroup.Group
-	defer func() { check(t, writers.Wait()) }()
+	defer func() { testutil.Must(t, writers.Wait()) }()
 	for w := range storage.OID(4) {
 		writers.Go(func() error {
 			for i := range storage.OID(commits / 2) {
@@ -205,15 +205,15 @@ func TestFeedOfAReadOnlyFileOutlastsAbortsAndRenames(t *testing.T) {
 	got := objects{}
 	for range commits {
 		txn, err, _ := feed.pull()
-		check(t, err)
-		check(t, got.apply(txn))
+		testutil.Must(t, err)
+		testutil.Must(t, got.apply(txn))
 	}
-	check(t, writers.Wait())
+	testutil.Must(t, writers.Wait())
 	if len(got) != commits {
 		t.Errorf("the feed has delivered %d objects, want %d", len(got), commits)
 	}
 	path := e.user.Name() // as between the renames of Python's pack
-	check(t, errors.Join(e.owner.Close(), os.WriteFile(path+".pack", nil, 0o600), os.Rename(path, path+".old")))
+	testutil.Must(t, errors.Join(e.owner.Close(), os.WriteFile(path+".pack", nil, 0o600), os.Rename(path, path+".old")))
 	e.view(e.user, 1, 1)
 }
 
@@ -293,7 +293,7 @@ func TestPackThatHasReachedOneBackendIsReportedAsAPack(t *testing.T) {
 	pack.Go(func() error { return e.tryPack(last) })
 	defer func() {
 		close(released)
-		check(t, pack.Wait())
+		testutil.Must(t, pack.Wait())
 	}()
 	testutil.Eventually(t, timeout, time.Millisecond, "one backend is packed", func() bool {
 		_, err := fast.LoadBefore(e.ctx, 1, last)
@@ -330,7 +330,7 @@ func TestCopyExtendsADestinationWithAPackOfItsOwn(t *testing.T) {
 	e, dst := newEnv(t, memory(t)), memstorage.New("copy")
 	e.commit(objects{1: "a", 2: "a"})
 	e.commit(objects{1: "b", 2: ""})
-	check(t, dst.Pack(e.ctx, storage.PackOptions{Through: must(e.copyTo(dst))(t)}))
+	testutil.Must(t, dst.Pack(e.ctx, storage.PackOptions{Through: must(e.copyTo(dst))(t)}))
 	e.commit(objects{3: "c"})
 	must(e.copyTo(dst))(t)
 	e.equal("copy", e.view(dst, 1, 3), objects{1: "b", 3: "c"})
@@ -343,15 +343,15 @@ func TestRestoredStateDirectoryDoesNotRepeatTIDs(t *testing.T) {
 	commit := func(dir string) storage.TID {
 		m := must(raidstorage.Open(t.Context(), raidstorage.Config{StateDir: dir + "/state", Clock: func() time.Time { return now },
 			Backends: []storage.Backend{filestorage.Backend("one", dir+"/one.fs", filestorage.Options{Durability: filestorage.NoSync})}}))(t)
-		defer func() { check(t, m.Close()) }()
+		defer func() { testutil.Must(t, m.Close()) }()
 		return newEnv(t, &database{owner: m}).commit(objects{1: "a"})
 	}
 	live := t.TempDir()
 	commit(live)
-	check(t, os.CopyFS(cold, os.DirFS(live)))
+	testutil.Must(t, os.CopyFS(cold, os.DirFS(live)))
 	tids := map[storage.TID]bool{}
 	for range 3 { // two may be equal by chance
-		check(t, errors.Join(os.RemoveAll(live), os.CopyFS(live, os.DirFS(cold))))
+		testutil.Must(t, errors.Join(os.RemoveAll(live), os.CopyFS(live, os.DirFS(cold))))
 		tids[commit(live)] = true
 	}
 	if len(tids) == 1 {

@@ -109,7 +109,7 @@ func (e env) tryPack(through storage.TID) error {
 
 func (e env) pack(through storage.TID) {
 	e.Helper()
-	check(e.T, e.tryPack(through))
+	testutil.Must(e.T, e.tryPack(through))
 }
 
 // read returns the existing ones of the objects from first to last.
@@ -125,7 +125,7 @@ func read(tx *storage.Tx, first, last storage.OID) objects {
 
 func (e env) view(s storage.Storage, first, last storage.OID) (found objects) {
 	e.Helper()
-	check(e.T, storage.View(e.ctx, s, func(tx *storage.Tx) error {
+	testutil.Must(e.T, storage.View(e.ctx, s, func(tx *storage.Tx) error {
 		found = read(tx, first, last)
 		return nil
 	}))
@@ -228,7 +228,7 @@ func checkDeletions(e env) {
 	e.commitTo(e.writer(), objects{1: value, 2: ""})
 	e.equal("after the move back", e.view(e.user, 1, 2), objects{1: value})
 	for tid, want := range map[storage.TID]objects{first: {1: value}, moved: {2: value}} {
-		check(e.T, storage.ViewAt(e.ctx, e.user, tid, func(tx *storage.Tx) error {
+		testutil.Must(e.T, storage.ViewAt(e.ctx, e.user, tid, func(tx *storage.Tx) error {
 			e.equal("an earlier state", read(tx, 1, 2), want)
 			return nil
 		}))
@@ -263,13 +263,13 @@ func checkBlobs(e env) {
 	must(e.copyTo(backup))(e.T)
 	for i, want := range []string{"first", "second", "second"} {
 		for rec, err := range feed.want(tids[i]).Records {
-			if check(e.T, err); rec.OpenBlob == nil {
+			if testutil.Must(e.T, err); rec.OpenBlob == nil {
 				e.Fatalf("transaction %d of the feed has no blob", i)
 			}
-			check(e.T, contains(want)(rec.OpenBlob(e.ctx)))
+			testutil.Must(e.T, contains(want)(rec.OpenBlob(e.ctx)))
 		}
-		check(e.T, storage.ViewAt(e.ctx, e.user, tids[i], sees(want)))
-		check(e.T, storage.ViewAt(e.ctx, backup, tids[i], sees(want)))
+		testutil.Must(e.T, storage.ViewAt(e.ctx, e.user, tids[i], sees(want)))
+		testutil.Must(e.T, storage.ViewAt(e.ctx, backup, tids[i], sees(want)))
 	}
 	err := storage.View(e.ctx, e.user, func(tx *storage.Tx) error {
 		e.pack(store(e.owner, "third"))
@@ -278,7 +278,7 @@ func checkBlobs(e env) {
 	if err != nil && !errtype.Is[*storage.ReadConflictError](err) {
 		e.Errorf("a view whose blob was packed returned %v", err)
 	}
-	check(e.T, storage.View(e.ctx, e.user, sees("third")))
+	testutil.Must(e.T, storage.View(e.ctx, e.user, sees("third")))
 }
 
 func checkVoted(e env) {
@@ -287,7 +287,7 @@ func checkVoted(e env) {
 	vote := func(data string) storage.Txn {
 		txn := must(e.owner.Begin(e.ctx, storage.Meta{}))(e.T)
 		e.Cleanup(func() { _ = txn.Abort(context.Background()) })
-		check(e.T, txn.Store(e.ctx, 4, 0, []byte(data)))
+		testutil.Must(e.T, txn.Store(e.ctx, 4, 0, []byte(data)))
 		must(txn.Vote(e.ctx))(e.T)
 		e.equal("during a vote", e.view(e.user, 4, 4), objects{})
 		if last, err := e.copyTo(memstorage.New("copy")); last != before || err != nil {
@@ -295,9 +295,9 @@ func checkVoted(e env) {
 		}
 		return txn
 	}
-	check(e.T, vote("lost").Abort(e.ctx))
+	testutil.Must(e.T, vote("lost").Abort(e.ctx))
 	got := objects{}
-	check(e.T, got.apply(feed.want(must(vote("kept").Finish(e.ctx))(e.T))))
+	testutil.Must(e.T, got.apply(feed.want(must(vote("kept").Finish(e.ctx))(e.T))))
 	e.equal("feed", got, objects{4: "kept"})
 }
 
@@ -362,7 +362,7 @@ func (e env) bank(repeated ...func() error) {
 			return err
 		})
 	}
-	check(e.T, errors.Join(writers.Wait(), others.Wait()))
+	testutil.Must(e.T, errors.Join(writers.Wait(), others.Wait()))
 	if n := len(e.view(e.user, 16, 16)[16]) - 1; n != 4*each {
 		e.Fatalf("%d transactions were committed, want %d", n, 4*each)
 	}
@@ -414,7 +414,7 @@ func checkConcurrentWriters(e env) {
 		return e.audit(backup)
 	}
 	e.bank(func() error { return e.audit(e.user) }, func() error { return e.catchUp(r) }, extend)
-	check(e.T, errors.Join(e.catchUp(r), extend()))
+	testutil.Must(e.T, errors.Join(e.catchUp(r), extend()))
 	want := e.view(e.owner, 1, 16)
 	e.equal("feed", r.state, want)
 	e.equal("copy", e.view(backup, 1, 16), want)
@@ -455,7 +455,7 @@ func checkConcurrentPacks(e env) {
 		return e.tryPack(last)
 	}
 	e.bank(audit, follow, extend, pack)
-	check(e.T, errors.Join(follow(), e.catchUp(r), extend(), extend()))
+	testutil.Must(e.T, errors.Join(follow(), e.catchUp(r), extend(), extend()))
 	want := e.view(e.owner, 1, 16)
 	e.equal("feed", r.state, want)
 	e.equal("copy", e.view(backup, 1, 16), want)
@@ -584,8 +584,8 @@ func checkFirstFeed(e env) {
 	interrupted := func() *replica {
 		r := &replica{state: objects{}}
 		for txn, err := range r.cursor.Follow(e.ctx, e.user) {
-			check(e.T, err)
-			check(e.T, r.state.apply(txn))
+			testutil.Must(e.T, err)
+			testutil.Must(e.T, r.state.apply(txn))
 			if r.cursor.After = txn.TID; r.state[20] != "" {
 				break
 			}
@@ -593,7 +593,7 @@ func checkFirstFeed(e env) {
 		return r
 	}
 	r := interrupted()
-	check(e.T, e.catchUp(r))
+	testutil.Must(e.T, e.catchUp(r))
 	e.equal("the resumed feed", r.state, e.view(e.owner, 1, 23))
 
 	r = interrupted()

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -37,7 +38,7 @@ func mirrorOf(t *testing.T, backends ...storage.Backend) *raidstorage.Mirror {
 	m := must(raidstorage.Open(t.Context(), raidstorage.Config{
 		Membership: &raidstorage.MemoryRegister{}, TempDir: t.TempDir(), ReadPolicy: raidstorage.PrimaryFirst, Backends: backends,
 	}))(t)
-	t.Cleanup(func() { check(t, m.Close()) })
+	t.Cleanup(func() { testutil.Must(t, m.Close()) })
 	return m
 }
 
@@ -103,7 +104,7 @@ func storeRandomBlob(t *testing.T, s storage.Storage, size int) []byte {
 
 func viewBlob(t *testing.T, s storage.Storage, use func(storage.BlobReader)) {
 	t.Helper()
-	check(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
+	testutil.Must(t, storage.View(t.Context(), s, func(tx *storage.Tx) error {
 		blob := must(tx.OpenBlob(withBlob))(t)
 		defer blob.Close()
 		use(blob)
@@ -155,7 +156,7 @@ func TestRangesOfALargeBlobAreRight(t *testing.T) {
 
 // damageBlob flips a byte in the only blob file of the file storage at path.
 func damageBlob(t *testing.T, path string, offset int) {
-	check(t, filepath.WalkDir(path+".blobs", func(name string, _ fs.DirEntry, err error) error {
+	testutil.Must(t, filepath.WalkDir(path+".blobs", func(name string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(name, ".blob") {
 			return err
 		}
@@ -354,7 +355,7 @@ func TestBlobThatIsPackedBeforeItsReopeningIsAConflict(t *testing.T) {
 	viewBlob(t, s, func(blob storage.BlobReader) {
 		wantRange(t, blob, content, 500, 100)
 		storeRandomBlob(t, s, 10)
-		check(t, db.Pack(t.Context(), storage.PackOptions{Through: must(db.LastTID(t.Context()))(t)}))
+		testutil.Must(t, db.Pack(t.Context(), storage.PackOptions{Through: must(db.LastTID(t.Context()))(t)}))
 		if _, err := readRange(blob, 0, 100); !errtype.Is[*storage.ReadConflictError](err) {
 			t.Errorf("the read returned %v", err)
 		}
@@ -377,9 +378,9 @@ func TestStatAndOpenBlobSeeTheChangesOfTheirTransaction(t *testing.T) {
 		}
 		put(tx, withBlob, "abc")
 		want(storage.ObjectInfo{Size: 3, BlobSize: 10})
-		check(t, tx.PutBlob(withBlob, []byte("ab"), strings.NewReader("content"), 7))
+		testutil.Must(t, tx.PutBlob(withBlob, []byte("ab"), strings.NewReader("content"), 7))
 		want(storage.ObjectInfo{Size: 2, BlobSize: 7})
-		check(t, iotest.TestReader(must(tx.OpenBlob(withBlob))(t), []byte("content")))
+		testutil.Must(t, iotest.TestReader(must(tx.OpenBlob(withBlob))(t), []byte("content")))
 		put(tx, withBlob, "")
 		if _, err := tx.Stat(withBlob); !errors.Is(err, storage.ErrNotFound) {
 			t.Errorf("Stat of a deleted object returned %v", err)
@@ -427,7 +428,7 @@ func TestHistoryReportsAPackThatHasPassedTheSnapshot(t *testing.T) {
 		for _, err := range tx.History(1) {
 			if err == nil && !packed {
 				through := storagetest.Commit(t, s, objects{1: "new"})
-				check(t, storage.Forwarder{Inner: s}.Pack(t.Context(), storage.PackOptions{Through: through}))
+				testutil.Must(t, storage.Forwarder{Inner: s}.Pack(t.Context(), storage.PackOptions{Through: through}))
 				packed = true
 			}
 		}
@@ -447,9 +448,9 @@ func TestMirrorCommitsAnUploadWithoutASecondSpool(t *testing.T) {
 	}))(t)
 	defer m.Close()
 	wrapped := storage.Forwarder{Inner: m}
-	check(t, os.MkdirAll(temp, 0o700))
+	testutil.Must(t, os.MkdirAll(temp, 0o700))
 	upload := must(raidstorage.Spool(t.Context(), wrapped, strings.NewReader("content")))(t)
-	check(t, os.Remove(temp)) // the file has no name
+	testutil.Must(t, os.Remove(temp)) // the file has no name
 	if _, err := raidstorage.Spool(t.Context(), wrapped, strings.NewReader("content")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("without the mirror's temporary directory, Spool returned %v", err)
 	}
@@ -459,13 +460,13 @@ func TestMirrorCommitsAnUploadWithoutASecondSpool(t *testing.T) {
 		})
 		return err
 	}
-	check(t, store(upload.Size()))
-	check(t, store(4))
-	check(t, os.Mkdir(temp, 0o700))
+	testutil.Must(t, store(upload.Size()))
+	testutil.Must(t, store(4))
+	testutil.Must(t, os.Mkdir(temp, 0o700))
 	if err := store(upload.Size() + 1); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a size beyond the upload caused %v", err)
 	}
-	check(t, errors.Join(upload.Close(), upload.Close()))
+	testutil.Must(t, errors.Join(upload.Close(), upload.Close()))
 	if err := store(upload.Size()); !errors.Is(err, fs.ErrClosed) {
 		t.Errorf("a closed upload caused %v", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -29,7 +30,7 @@ func (c countedConn) Write(b []byte) (int, error) {
 // clientInBubble returns the client of a server in the same synctest bubble, and counts its writes.
 func clientInBubble(t *testing.T, writes *atomic.Int64) storage.Storage {
 	server := must(zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("db")}}))(t)
-	t.Cleanup(func() { check(t, server.Close()) })
+	t.Cleanup(func() { testutil.Must(t, server.Close()) })
 	listener := bufconn.Listen(1 << 16)
 	go server.Serve(listener)
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -60,7 +61,7 @@ func checkWaking(t *testing.T, s storage.Storage) {
 		}
 	}
 	synctest.Wait()
-	check(t, s.Close())
+	testutil.Must(t, s.Close())
 	closed := time.Now()
 	if err := <-feed; !errors.Is(err, storage.ErrClosed) || time.Since(closed) != batchDelay {
 		t.Errorf("the feed ended with %v, %v after Close", err, time.Since(closed))
@@ -92,7 +93,7 @@ func TestFeedTakesTheCommitsOfABusyWriterInBatches(t *testing.T) {
 		}()
 		start := time.Now()
 		for range commits {
-			check(t, <-feed)
+			testutil.Must(t, <-feed)
 		}
 		if n, took := polled.polls.Load(), time.Since(start); n > 12 || took > commits*pause+batchDelay {
 			t.Errorf("the feed has polled %d times in %v", n, took)

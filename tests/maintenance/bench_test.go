@@ -26,12 +26,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 func BenchmarkMaintenance(b *testing.B) {
 	objects, err := strconv.Atoi(cmp.Or(os.Getenv("RAIDSTORAGE_OBJECTS"), "200000"))
-	must(b, err)
+	testutil.Must(b, err)
 	db := &database{dirs: make(map[string]string), objects: objects, uncached: os.Getenv("RAIDSTORAGE_UNCACHED") != ""}
 	for _, name := range []string{"first", "second"} {
 		disk := b.TempDir()
@@ -68,19 +69,12 @@ type database struct {
 	inSync   time.Duration // the part of all first days until the second backend has joined
 }
 
-func must(b *testing.B, err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
-}
-
 func (db *database) remove(b *testing.B) {
 	if db.mirror != nil {
-		must(b, db.mirror.Close())
+		testutil.Must(b, db.mirror.Close())
 	}
 	for _, dir := range db.dirs {
-		must(b, os.RemoveAll(dir))
+		testutil.Must(b, os.RemoveAll(dir))
 	}
 }
 
@@ -93,18 +87,18 @@ func (db *database) generate(b *testing.B, to stage) bool {
 	for _, name := range []string{"first", "second"} {
 		cfg.Backends = append(cfg.Backends, filestorage.Backend(name, db.file(name), filestorage.Options{BlobDir: filepath.Join(db.dirs[name], "blobs")}))
 	}
-	must(b, os.MkdirAll(db.dirs["second"], 0o700))
+	testutil.Must(b, os.MkdirAll(db.dirs["second"], 0o700))
 	if !mirrorfixture.Generate(b, fmt.Sprint("maintenance-", db.objects, "-", to == summed), db.dirs["first"], func() {
-		if must(b, writeSite(db.file("first"), db.objects)); to == summed {
+		if testutil.Must(b, writeSite(db.file("first"), db.objects)); to == summed {
 			mirrorfixture.Adopt(b, cfg.Backends[0])
 		}
 	}) {
 		return false
 	}
 	info, err := os.Stat(db.file("first"))
-	must(b, err)
+	testutil.Must(b, err)
 	db.mirror, err = raidstorage.Open(b.Context(), cfg)
-	must(b, err)
+	testutil.Must(b, err)
 	db.stage, db.size = to, info.Size()
 	return true
 }
@@ -112,9 +106,9 @@ func (db *database) generate(b *testing.B, to stage) bool {
 // reach brings the database to a stage. It returns false if generate does.
 func (db *database) reach(b *testing.B, to stage) bool {
 	if db.stage == filled && to == summed {
-		must(b, db.mirror.Disable(b.Context(), "second", "refill"))
-		must(b, os.RemoveAll(db.dirs["second"]))
-		must(b, os.Mkdir(db.dirs["second"], 0o700))
+		testutil.Must(b, db.mirror.Disable(b.Context(), "second", "refill"))
+		testutil.Must(b, os.RemoveAll(db.dirs["second"]))
+		testutil.Must(b, os.Mkdir(db.dirs["second"], 0o700))
 		db.stage = summed
 	}
 	if (db.mirror == nil || db.stage > to) && !db.generate(b, min(to, summed)) {
@@ -152,7 +146,7 @@ func (db *database) copyTime(b *testing.B) time.Duration {
 	from, to := db.file("first"), db.dirs["second"]+".copy"
 	if db.stage == packed {
 		from += ".old"
-		must(b, os.Remove(db.file("second")+".old")) // makes room
+		testutil.Must(b, os.Remove(db.file("second")+".old")) // makes room
 	}
 	defer db.prepareCache(b, from)()
 	defer os.Remove(to)
@@ -168,7 +162,7 @@ func (db *database) cmpTime(b *testing.B) time.Duration {
 
 func timeCommand(b *testing.B, name string, args ...string) time.Duration {
 	began := time.Now()
-	must(b, exec.CommandContext(b.Context(), name, args...).Run())
+	testutil.Must(b, exec.CommandContext(b.Context(), name, args...).Run())
 	return time.Since(began)
 }
 
@@ -180,18 +174,18 @@ func (db *database) firstDay(b *testing.B) {
 	defer cancel()
 	unchecked := func(s raidstorage.BackendStatus) bool { return s.Checked == nil || *s.Checked < 1 }
 	for slices.ContainsFunc(db.mirror.Status().Backends, unchecked) {
-		must(b, backoff.Sleep(ctx, 10*time.Millisecond))
+		testutil.Must(b, backoff.Sleep(ctx, 10*time.Millisecond))
 	}
 }
 
 func (db *database) fill(b *testing.B) {
-	must(b, db.mirror.Recover(b.Context(), "second"))
+	testutil.Must(b, db.mirror.Recover(b.Context(), "second"))
 	db.stage = filled
 }
 
 func (db *database) verify(b *testing.B) {
 	r, err := db.mirror.Verify(b.Context(), raidstorage.VerifyOptions{Blobs: true, Progress: func(raidstorage.VerifyProgress) {}})
-	must(b, err)
+	testutil.Must(b, err)
 	complete := len(r.Backends) == 2 && len(r.Unread) == 0 && r.Objects >= int64(db.objects) && r.References.Error == ""
 	if !complete || r.Findings > 0 || r.References.Dangling > 0 {
 		b.Fatalf("report: %+v, references: %+v", r, r.References)
@@ -199,7 +193,8 @@ func (db *database) verify(b *testing.B) {
 }
 
 func (db *database) pack(b *testing.B) {
-	must(b, db.mirror.Pack(b.Context(), storage.PackOptions{Through: tidOfItem(db.objects / (partsPerItem + 1) * 3 / 4), GC: true}))
+	testutil.Must(b,
+		db.mirror.Pack(b.Context(), storage.PackOptions{Through: tidOfItem(db.objects / (partsPerItem + 1) * 3 / 4), GC: true}))
 	db.stage = packed
 }
 
@@ -232,9 +227,9 @@ func (db *database) observe(b *testing.B, operation func(*testing.B)) {
 	runtime.GC()
 	if dir := os.Getenv("RAIDSTORAGE_PROFILES"); dir != "" {
 		f, err := os.Create(filepath.Join(dir, path.Base(b.Name())+".prof"))
-		must(b, err)
+		testutil.Must(b, err)
 		defer f.Close()
-		must(b, pprof.StartCPUProfile(f))
+		testutil.Must(b, pprof.StartCPUProfile(f))
 		defer pprof.StopCPUProfile()
 	}
 	running, stop := context.WithCancel(b.Context())

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -38,7 +39,7 @@ func BenchmarkClients(b *testing.B) {
 		db.generate(b, summed)
 		db.fill(b)
 		db.addBlobs(b)
-		run("idle", func(b *testing.B) { must(b, backoff.Sleep(b.Context(), idleTime)) }) // the disks then no longer count as in use
+		run("idle", func(b *testing.B) { testutil.Must(b, backoff.Sleep(b.Context(), idleTime)) }) // the disks then no longer count as in use
 		run("verify", db.verify)
 		db.reach(b, summed)
 		run("refill", db.fill)
@@ -58,7 +59,7 @@ func (db *database) addBlobs(b *testing.B) {
 		_, err := storage.Update(ctx, db.mirror, storage.Meta{}, func(txn storage.Txn) error {
 			return storage.StoreBlob(ctx, txn, storage.OID(2*db.objects+i), 0, []byte(record), io.LimitReader(random, size))
 		})
-		must(b, err)
+		testutil.Must(b, err)
 	}
 }
 
@@ -66,9 +67,9 @@ func (db *database) addBlobs(b *testing.B) {
 func (db *database) backUp(b *testing.B) {
 	store := archive.Dir(filepath.Join(b.TempDir(), "archive"))
 	_, err := archive.Init(b.Context(), store, archive.Options{})
-	must(b, err)
+	testutil.Must(b, err)
 	archiver, err := archive.NewArchiver(store, archive.Config{})
-	must(b, err)
+	testutil.Must(b, err)
 	running, stop := context.WithTimeout(b.Context(), 10*time.Minute)
 	var runs sync.WaitGroup
 	defer runs.Wait()
@@ -77,7 +78,7 @@ func (db *database) backUp(b *testing.B) {
 		_ = archiver.Run(running, archive.Source{Storage: db.mirror, ID: db.mirror.Status().Membership.Mirror})
 	})
 	for archiver.Status().Restorable == (archive.Range{}) {
-		must(b, backoff.Sleep(running, 10*time.Millisecond))
+		testutil.Must(b, backoff.Sleep(running, 10*time.Millisecond))
 	}
 }
 
@@ -86,7 +87,7 @@ func (db *database) runBesideClients(b *testing.B, withClients bool, job func(*t
 	b.StopTimer()
 	timeCommand(b, "sync")
 	for _, dir := range db.dirs {
-		must(b, filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
+		testutil.Must(b, filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
 			if err == nil && entry.Type().IsRegular() {
 				evict(path)
 			}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // keepUncached evicts files from the page cache until stop is called. Evicting them once would leave the later passes over
@@ -46,12 +47,12 @@ type usage struct {
 
 func usageSoFar(b *testing.B) (u usage) {
 	var r unix.Rusage
-	must(b, unix.Getrusage(unix.RUSAGE_SELF, &r))
+	testutil.Must(b, unix.Getrusage(unix.RUSAGE_SELF, &r))
 	u.cpu, u.fromDisk = time.Duration(r.Utime.Nano()+r.Stime.Nano()), 512*int64(r.Inblock)
 	counters, err := os.ReadFile("/proc/self/io")
-	must(b, err)
+	testutil.Must(b, err)
 	_, err = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &u.read, &u.written)
-	must(b, err)
+	testutil.Must(b, err)
 	return u
 }
 

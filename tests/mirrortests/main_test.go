@@ -3,14 +3,13 @@ package mirrortests
 import (
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
 // TestMain checks for leaked goroutines after all tests.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }
 
 // world holds the state that outlives a mirror, and adds this package's helpers to it.
 type world struct{ *mirrorfixture.World }

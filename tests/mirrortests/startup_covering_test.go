@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -22,9 +23,7 @@ type hiddenPair struct {
 
 func (p *hiddenPair) must(errs ...error) {
 	p.Helper()
-	if err := errors.Join(errs...); err != nil {
-		p.Fatal(err)
-	}
+	testutil.Must(p, errs...)
 }
 
 func (p *hiddenPair) start() *raidstorage.Mirror {

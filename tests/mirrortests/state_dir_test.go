@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -44,9 +45,8 @@ func withStateDisk(t *testing.T, f func(t *testing.T, s *stateDisk)) {
 }
 
 func (s *stateDisk) must(errs ...error) {
-	if s.T.Helper(); errors.Join(errs...) != nil {
-		s.T.Fatal(errors.Join(errs...))
-	}
+	s.T.Helper()
+	testutil.Must(s.T, errs...)
 }
 
 // exchangeDisk moves the disk to the suffix .old, and leaves one with only the parent of the state directory.

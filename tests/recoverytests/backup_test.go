@@ -58,9 +58,9 @@ func (s *site) denyArchive(db string, denied bool) {
 	case db == inS3:
 		s.bucket.denied.Store(denied)
 	case denied:
-		check(s.t, os.Chmod(s.archive(db), 0))
+		testutil.Must(s.t, os.Chmod(s.archive(db), 0))
 	default:
-		check(s.t, os.Chmod(s.archive(db), 0o700))
+		testutil.Must(s.t, os.Chmod(s.archive(db), 0o700))
 	}
 }
 
@@ -90,10 +90,10 @@ func (h *host) checkBackup(db string) {
 		h.t.Fatalf("the backup of %s is healthy, but its restore fails: %v: %s", db, err, out)
 	}
 	restored, err := filestorage.Open(ctx, dir+"/Data.fs", filestorage.Options{BlobDir: dir + "/blobs", ReadOnly: true})
-	check(h.t, err)
+	testutil.Must(h.t, err)
 	defer restored.Close()
 	served, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{h.address(zeoPort)}, Storage: db, ReadOnly: true, TempDir: dir})
-	check(h.t, err)
+	testutil.Must(h.t, err)
 	defer served.Close()
 	h.await("a read of "+db, func() error {
 		differences, err := mirrorfixture.CompareRestored(ctx, served, restored)

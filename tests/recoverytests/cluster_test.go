@@ -211,7 +211,7 @@ func TestAnotherHostFinishesTheRestoreOfALostOne(t *testing.T) {
 		}
 	}
 	status, err := standby.status()
-	check(t, err)
+	testutil.Must(t, err)
 	standby.run(s.find(`if it is lost, [^:]*: (zeoraid restore [-\w./ ]+)`, string(status)) + " -yes")
 	s.expect(state, since)
 	// The plain command must not revive the old decision, even if no other host can object.

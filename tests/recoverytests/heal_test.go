@@ -22,18 +22,18 @@ const releasedCommit = "1e149d77"
 func (h *host) rot() (repaired func() error) {
 	dir := filepath.Join(h.dir, "data", h.name, "main")
 	blobs, err := filepath.Glob(dir + "/blobs/0x00/*/*/*/*/*/*/*/*.blob")
-	check(h.t, err)
+	testutil.Must(h.t, err)
 	intact := map[string][]byte{}
 	// Hosts get different blobs, because equal ones would count as replaced on purpose.
 	for path, flips := range map[string]byte{dir + "/Data.fs": 1, blobs[0]: h.name[0]} {
 		data, err := os.ReadFile(path)
-		check(h.t, err)
+		testutil.Must(h.t, err)
 		intact[path] = data
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
-		check(h.t, err)
+		testutil.Must(h.t, err)
 		at := bytes.LastIndex(data, []byte("main-"))
 		_, err = f.WriteAt([]byte{data[at] ^ flips}, int64(at))
-		check(h.t, errors.Join(err, f.Close()))
+		testutil.Must(h.t, errors.Join(err, f.Close()))
 	}
 	return func() error {
 		for path, want := range intact {

@@ -80,8 +80,8 @@ func (h *history) declareSites() {
 	for _, v := range h.hosts {
 		path := filepath.Join(v.dir, "zeoraid.conf")
 		text, err := os.ReadFile(path)
-		check(h.t, err)
-		check(h.t, os.WriteFile(path, append(text, sections...), 0o600))
+		testutil.Must(h.t, err)
+		testutil.Must(h.t, os.WriteFile(path, append(text, sections...), 0o600))
 	}
 	h.isDeclared = true
 	h.startAll()
@@ -256,7 +256,7 @@ func (h *history) destroy(db string, left remains) {
 	}
 	if left == lagging { // a running server would rescue a file that is only deleted, or refill it from the other
 		for _, dir := range dirs {
-			check(h.t, os.Truncate(filepath.Join(h.site.dir, dir, db, "Data.fs"), 0))
+			testutil.Must(h.t, os.Truncate(filepath.Join(h.site.dir, dir, db, "Data.fs"), 0))
 		}
 	}
 	for i, dir := range dirs {
@@ -360,10 +360,10 @@ func (h *history) awaitWarnings(dbs []string) {
 			return err
 		}
 		var status struct{ Mirrors []json.RawMessage }
-		check(h.t, json.Unmarshal(body, &status))
+		testutil.Must(h.t, json.Unmarshal(body, &status))
 		for _, raw := range status.Mirrors {
 			var m struct{ Name string }
-			check(h.t, json.Unmarshal(raw, &m))
+			testutil.Must(h.t, json.Unmarshal(raw, &m))
 			if strings.Contains(string(raw), "backup-went-back") != slices.Contains(dbs, m.Name) {
 				return fmt.Errorf("the status is %s", raw)
 			}
@@ -393,7 +393,7 @@ func (h *history) offers(listing, db string, c commit) (all []offer) {
 	section := h.find(`mirror `+db+`:\n((?:  .*\n)*)`, listing)
 	for _, match := range regexp.MustCompile(`ends at (\w{16}) .*to preview it, run: (.*)`).FindAllStringSubmatch(section, -1) {
 		end, err := strconv.ParseUint(match[1], 16, 64)
-		if check(h.t, err); storage.TID(end) >= c.first {
+		if testutil.Must(h.t, err); storage.TID(end) >= c.first {
 			all = append(all, offer{storage.TID(end), match[2]})
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // step is a moment of a restore: the nth time that a matching name appears or is deleted.
@@ -29,11 +31,11 @@ type step struct {
 func (h *host) interrupt(user uint32, line string, at step) *process {
 	pattern := filepath.Join(h.dir, "data", strings.Replace(at.file, "BACKEND", h.name, 1))
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
-	check(h.t, err)
+	testutil.Must(h.t, err)
 	events := os.NewFile(uintptr(fd), "inotify")
 	defer events.Close()
 	_, err = unix.InotifyAddWatch(fd, filepath.Dir(pattern), unix.IN_CREATE|unix.IN_MOVED_TO|unix.IN_DELETE)
-	check(h.t, err)
+	testutil.Must(h.t, err)
 	command, victim := h.spawn(user, line), h.server
 	if at.command {
 		victim = command
@@ -41,12 +43,12 @@ func (h *host) interrupt(user uint32, line string, at step) *process {
 	// O_ASYNC comes first, because it makes the caller the owner.
 	for _, set := range [][2]int{{unix.F_SETFL, unix.O_ASYNC | unix.O_NONBLOCK}, {unix.F_SETOWN, victim.Pid()}, {unix.F_SETSIG, int(unix.SIGSTOP)}} {
 		_, err := unix.FcntlInt(uintptr(fd), set[0], set[1])
-		check(h.t, err)
+		testutil.Must(h.t, err)
 	}
 	buffer, deadline := make([]byte, 1<<16), time.Now().Add(timeout)
 	for seen := 0; seen < at.nth; {
 		_ = victim.Signal(unix.SIGCONT) // it may have exited
-		check(h.t, events.SetReadDeadline(time.Now().Add(pollInterval)))
+		testutil.Must(h.t, events.SetReadDeadline(time.Now().Add(pollInterval)))
 		n, err := events.Read(buffer)
 		if err != nil && (time.Now().After(deadline) || command.Exited() && !command.wait()) {
 			h.t.Fatalf("the restore does not reach %+v:\n%s", at, command.Output())

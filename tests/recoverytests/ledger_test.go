@@ -77,7 +77,7 @@ func (s *site) startClients() {
 		cmd.Stderr = &h.log
 		in, inErr := cmd.StdinPipe()
 		out, outErr := cmd.StdoutPipe()
-		check(s.t, errors.Join(inErr, outErr, cmd.Start()))
+		testutil.Must(s.t, errors.Join(inErr, outErr, cmd.Start()))
 		c := &client{host: h, in: in, out: json.NewDecoder(out), cmd: cmd}
 		s.clients = append(s.clients, c)
 		s.t.Cleanup(background.Go(ctx, func(ctx context.Context) {

@@ -41,8 +41,8 @@ func (h *host) spawn(user uint32, line string) *process {
 	cmd.WaitDelay = timeout // Wait also waits for the children that have the pipe
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}, Pdeathsig: syscall.SIGKILL}
 	p, err := hosttest.Launch(cmd, &h.log)
-	check(h.t, err)
-	h.t.Cleanup(func() { check(h.t, p.Close()) })
+	testutil.Must(h.t, err)
+	h.t.Cleanup(func() { testutil.Must(h.t, p.Close()) })
 	return &process{p, h, line}
 }
 
@@ -136,7 +136,7 @@ func (p *process) follow() string {
 
 // files describes the files below a directory of the host, so that any change shows.
 func (h *host) files(dir string) (list string) {
-	check(h.t, filepath.Walk(filepath.Join(h.dir, dir), func(path string, info fs.FileInfo, err error) error {
+	testutil.Must(h.t, filepath.Walk(filepath.Join(h.dir, dir), func(path string, info fs.FileInfo, err error) error {
 		if err == nil {
 			list += fmt.Sprintln(path, info.Size(), info.Sys().(*syscall.Stat_t).Ctim)
 		}

@@ -9,14 +9,15 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func (s *site) replaceInConfig(pairs ...string) {
 	for _, h := range s.hosts {
 		path := filepath.Join(h.dir, "zeoraid.conf")
 		text, err := os.ReadFile(path)
-		check(s.t, err)
-		check(s.t, os.WriteFile(path, []byte(strings.NewReplacer(pairs...).Replace(string(text))), 0o600))
+		testutil.Must(s.t, err)
+		testutil.Must(s.t, os.WriteFile(path, []byte(strings.NewReplacer(pairs...).Replace(string(text))), 0o600))
 	}
 }
 

@@ -209,7 +209,7 @@ func TestRelativePathsAreNotRestoredIntoAnotherDirectory(t *testing.T) {
 	h.refuse("env -C other zeoraid restore -yes -config ../../moved.conf", "a server uses its address")
 	archived, since := h.lose(h)
 	h.refuse("env -C other zeoraid restore -yes -config ../zeoraid.conf", "run: cd "+h.dir+" && zeoraid restore")
-	check(t, os.Remove(h.dir+"/../moved.conf"))
+	testutil.Must(t, os.Remove(h.dir+"/../moved.conf"))
 	h.wipe()
 	h.run(restore + " -yes")
 	h.start("")

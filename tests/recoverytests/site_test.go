@@ -62,7 +62,7 @@ func newSite(t *testing.T, hosts layout, unrelated ...string) *site {
 	s := &site{t: t, dir: testutil.ShortDir(t), ip: fmt.Sprintf("127.%d.%d.%d", 2+rand.N(250), rand.N(256), 1+rand.N(250))}
 	s.bucket = newBucket(t)
 	s.databases, s.mirrors = databases(), append(databases(), unrelated...)
-	check(t, os.Chown(s.dir, serverUser, serverUser))
+	testutil.Must(t, os.Chown(s.dir, serverUser, serverUser))
 	for name := range strings.FieldsSeq(string(hosts)) {
 		s.hosts = append(s.hosts, s.newHost(name))
 	}
@@ -219,15 +219,15 @@ func (h *host) install() {
 			if h.isCluster() && name != h.name {
 				dir = filepath.Join(h.site.dir, name, "data", name, db)
 			} else {
-				check(h.t, os.MkdirAll(dir, 0o755))
+				testutil.Must(h.t, os.MkdirAll(dir, 0o755))
 			}
 			text += fmt.Sprintf("<filestorage %s>\npath %s/Data.fs\nblob-dir %[2]s/blobs\n%s\n</filestorage>\n", name, dir, backends[name])
 		}
 		text += "</raidstorage>\n"
 	}
-	check(h.t, os.MkdirAll(h.dir, 0o755))
-	check(h.t, os.WriteFile(filepath.Join(h.dir, "zeoraid.conf"), []byte(text), 0o600))
-	check(h.t, os.WriteFile(filepath.Join(h.dir, "secret"), fmt.Appendf(nil, "%x", sha256.Sum256([]byte(h.site.dir))), 0o600))
+	testutil.Must(h.t, os.MkdirAll(h.dir, 0o755))
+	testutil.Must(h.t, os.WriteFile(filepath.Join(h.dir, "zeoraid.conf"), []byte(text), 0o600))
+	testutil.Must(h.t, os.WriteFile(filepath.Join(h.dir, "secret"), fmt.Appendf(nil, "%x", sha256.Sum256([]byte(h.site.dir))), 0o600))
 	testutil.Shell(h.t, fmt.Sprintf("chown -R %d:%[1]d '%s'", serverUser, h.dir))
 }
 
@@ -264,7 +264,7 @@ func kill(hosts ...*host) {
 }
 
 // wipe leaves only the configuration.
-func (h *host) wipe() { check(h.t, os.RemoveAll(filepath.Join(h.dir, "data"))) }
+func (h *host) wipe() { testutil.Must(h.t, os.RemoveAll(filepath.Join(h.dir, "data"))) }
 
 // replace starts a new machine in place of a lost one.
 func (h *host) replace() {
@@ -299,7 +299,7 @@ func (h *host) awaitStatus(text string, want bool) {
 func (h *host) decision() string {
 	var d struct{ State string }
 	if text, err := os.ReadFile(filepath.Join(h.dir, "data/state/main/decision.json")); err == nil {
-		check(h.t, json.Unmarshal(text, &d))
+		testutil.Must(h.t, json.Unmarshal(text, &d))
 	}
 	return d.State
 }

@@ -39,13 +39,6 @@ type nfsState bool
 
 const nfsUp, nfsDown nfsState = true, false
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func quote(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
 
 // onFiles returns a script that runs the given one on the file server.
@@ -60,7 +53,7 @@ func newGuest(t *testing.T, name, address, filesDisk string) *guest {
 		t.Fatal("set RAIDSTORAGE_GUEST and RAIDSTORAGE_DEB, or use .ci/run system")
 	}
 	agent, err := os.Executable()
-	check(t, err)
+	testutil.Must(t, err)
 	g := &guest{t: t, name: name, address: address, dir: t.TempDir(), filesDisk: filesDisk}
 	testutil.Shell(t, fmt.Sprintf(`install -D %[2]s %[1]s/fixture/agent &&
 		cp testdata/boot.sh "$RAIDSTORAGE_DEB" %[1]s/fixture &&
@@ -73,10 +66,10 @@ func (g *guest) boot(nfs nfsState) {
 	t := g.t
 	t.Helper()
 	settings := fmt.Appendf(nil, "address=%s nfs=%t\n", g.address, nfs)
-	check(t, os.WriteFile(filepath.Join(g.dir, "fixture", "settings"), settings, 0o644))
+	testutil.Must(t, os.WriteFile(filepath.Join(g.dir, "fixture", "settings"), settings, 0o644))
 	testutil.Shell(t, "cd "+quote(g.dir)+" && rm -f fixture.img && /sbin/mke2fs -q -t ext4 -d fixture fixture.img 256M")
 	g.startQemu()
-	check(t, g.port.SetDeadline(time.Now().Add(hostTimeout)))
+	testutil.Must(t, g.port.SetDeadline(time.Now().Add(hostTimeout)))
 	if _, err := g.port.Read(make([]byte, 1)); err != nil {
 		t.Fatalf("boot %s: %v", g.name, err)
 	}
@@ -95,12 +88,12 @@ func (g *guest) boot(nfs nfsState) {
 
 func (g *guest) startQemu() {
 	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	check(g.t, err)
+	testutil.Must(g.t, err)
 	near, far := os.NewFile(uintptr(pair[0]), "host"), os.NewFile(uintptr(pair[1]), "guest")
 	defer near.Close()
 	defer far.Close()
 	g.port, err = net.FileConn(near)
-	check(g.t, err)
+	testutil.Must(g.t, err)
 
 	image := os.Getenv("RAIDSTORAGE_GUEST")
 	// Mitigations, random addresses and the kernel's self-tests only slow down the emulation.
@@ -122,7 +115,7 @@ func (g *guest) powerOff() {
 	g.run("systemctl poweroff")
 	ctx, cancel := context.WithTimeout(g.t.Context(), hostTimeout)
 	defer cancel()
-	check(g.t, g.qemu.Wait(ctx))
+	testutil.Must(g.t, g.qemu.Wait(ctx))
 }
 
 // call calls a method of [Agent].

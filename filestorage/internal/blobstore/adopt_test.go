@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -25,7 +26,7 @@ func (r *replica) wantSums(t *testing.T, contents string) {
 // rewriteLater overwrites blob one, with a modification time that differs even on a coarse clock.
 func (r *replica) rewriteLater(t *testing.T, contents string) {
 	overwrite(t, r.path(), contents)
-	check(t, os.Chtimes(r.path(), time.Time{}, time.Now().Add(time.Hour)))
+	testutil.Must(t, os.Chtimes(r.path(), time.Time{}, time.Now().Add(time.Hour)))
 }
 
 func TestSecondReadConfirmsOnlyABlobThatEqualsItsCopy(t *testing.T) {
@@ -46,7 +47,7 @@ func TestSecondReadConfirmsOnlyABlobThatEqualsItsCopy(t *testing.T) {
 			a, _ := pair(t, "good")
 			c.prepare(a)
 			got, err := a.AdoptEqual(t.Context(), []sumkeeper.BlobDigest{{OID: 1, TID: 1, Sum: sumsOf(c.copied).listed()}}, chunkSize)
-			if check(t, err); got.Equal != c.equal {
+			if testutil.Must(t, err); got.Equal != c.equal {
 				t.Errorf("got %+v", got)
 			}
 			a.wantSums(t, c.sums)
@@ -57,9 +58,9 @@ func TestSecondReadConfirmsOnlyABlobThatEqualsItsCopy(t *testing.T) {
 func TestAdoptionRecordsOnlyWhatWasReadIntact(t *testing.T) {
 	verify := func(a *replica, limit int64) {
 		blob, err := a.Open(heal.Direct(t.Context()), one.OID, one.TID)
-		check(t, err)
+		testutil.Must(t, err)
 		_, err = io.Copy(io.Discard, io.LimitReader(blob, limit))
-		check(t, errors.Join(err, blob.Close()))
+		testutil.Must(t, errors.Join(err, blob.Close()))
 	}
 	large := noise(chunkSize + 1)
 	for name, c := range map[string]struct {
@@ -77,7 +78,7 @@ func TestAdoptionRecordsOnlyWhatWasReadIntact(t *testing.T) {
 		"replaced since the verification": {func(a, _ *replica) { verify(a, 9); a.rewriteLater(t, "next") }, false, "next"},
 		"partly verified":                 {func(a, _ *replica) { overwrite(t, a.path(), large); verify(a, 9) }, false, large},
 		"has got sums since the verification": {
-			func(a, _ *replica) { verify(a, 9); check(t, a.dir.table.put(one, sumsOf("original"))) }, false, "original",
+			func(a, _ *replica) { verify(a, 9); testutil.Must(t, a.dir.table.put(one, sumsOf("original"))) }, false, "original",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -85,7 +86,7 @@ func TestAdoptionRecordsOnlyWhatWasReadIntact(t *testing.T) {
 			a.dir.table.free(one)
 			c.prepare(a, b)
 			_, _, err := a.Adopt(heal.Direct(t.Context()), []Name{one}, chunkSize, c.compare)
-			check(t, err)
+			testutil.Must(t, err)
 			a.wantSums(t, c.sums)
 		})
 	}
@@ -109,10 +110,10 @@ func TestChosenBackendLosesOnlyTheSumsOfReplacedBlobs(t *testing.T) {
 				listed, sums = "from tape", ""
 			}
 			page, err := a.Digests(t.Context(), sumkeeper.BlobDigest{}, storage.MaxTID)
-			if check(t, err); page.Blobs[0].Sum != sumsOf(listed).listed() || page.Blobs[0].Unsummed != c.replaced {
+			if testutil.Must(t, err); page.Blobs[0].Sum != sumsOf(listed).listed() || page.Blobs[0].Unsummed != c.replaced {
 				t.Errorf("the blob is listed as %+v", page.Blobs[0])
 			}
-			check(t, a.AcceptReplaced(t.Context()))
+			testutil.Must(t, a.AcceptReplaced(t.Context()))
 			a.wantSums(t, sums)
 		})
 	}
@@ -122,7 +123,7 @@ func TestSumsThatABlobFailsAreNotConfirmed(t *testing.T) {
 	a, _ := pair(t, "good")
 	a.lose(t)
 	a.distrustSums(t)
-	if check(t, a.Confirm(t.Context())); !a.dir.table.get(one).is(unconfirmed) {
+	if testutil.Must(t, a.Confirm(t.Context())); !a.dir.table.get(one).is(unconfirmed) {
 		t.Error("a backup could now overwrite a converted blob")
 	}
 }
@@ -132,8 +133,8 @@ func TestSumsThatCannotBeMarkedAsUnconfirmedAreRemoved(t *testing.T) {
 	a.reopen(t, func() {
 		table := a.dir.table.path()
 		obstacle := table + tableTempSuffix // of the copy that a linked table needs
-		check(t, errors.Join(os.Link(table, table+".link"), os.MkdirAll(filepath.Join(obstacle, "x"), 0o700)))
-		check(t, errors.Join(Distrust(t.Context(), a.opts.DataFile, "", false), os.RemoveAll(obstacle)))
+		testutil.Must(t, errors.Join(os.Link(table, table+".link"), os.MkdirAll(filepath.Join(obstacle, "x"), 0o700)))
+		testutil.Must(t, errors.Join(Distrust(t.Context(), a.opts.DataFile, "", false), os.RemoveAll(obstacle)))
 	})
 	a.wantSums(t, "")
 }
@@ -143,8 +144,8 @@ func TestDamagedEntryDoesNotBecomeValidWhenItIsMarked(t *testing.T) {
 	entry := encode(one, sumsOf("good"))[0]
 	entry[27]++ // the size
 	_, err := a.dir.table.f.Load().WriteAt(entry[:], entry.bucket(0))
-	check(t, err)
-	a.reopen(t, func() { check(t, Distrust(t.Context(), a.opts.DataFile, "", false)) })
+	testutil.Must(t, err)
+	a.reopen(t, func() { testutil.Must(t, Distrust(t.Context(), a.opts.DataFile, "", false)) })
 	a.wantSums(t, "")
 }
 

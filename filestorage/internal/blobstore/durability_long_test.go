@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // openFiles returns the files of a closed storage in dir that has one blob.
@@ -21,8 +22,8 @@ func openFiles(t *testing.T, dir string) *Files {
 	commit(t, s, Name{1, 1}, "one")
 	closeStore(t, s)
 	f, err := OpenFiles(t.Context(), filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs"), false)
-	check(t, err)
-	t.Cleanup(func() { check(t, f.Close()) })
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, f.Close()) })
 	return f
 }
 
@@ -33,8 +34,8 @@ func TestBlobAddedToAClosedStorageIsDurableAfterFlush(t *testing.T) {
 		f := openFiles(t, dir)
 		disk.Watch(dir)
 		_, _, err := f.Add(t.Context(), 0x102, 2, strings.NewReader("two"))
-		check(t, err)
-		check(t, f.Flush())
+		testutil.Must(t, err)
+		testutil.Must(t, f.Flush())
 		disk.WantOrder("write blobs/tmp/restore-*", "create *.blob")
 		disk.WantDurable()
 	})
@@ -51,8 +52,8 @@ func TestDamagedBlobIsAddedOnlyAfterItsSumsAreDurable(t *testing.T) {
 		damage := &heal.DamagedBlobError{OID: 2, TID: 2, Sums: inheritance{Size: right.size, CRCs: right.crcs}.String()}
 		disk.Watch(dir)
 		_, _, err := f.Add(t.Context(), 2, 2, io.MultiReader(strings.NewReader("tXo"), iotest.ErrReader(damage)))
-		check(t, err)
-		check(t, f.Flush())
+		testutil.Must(t, err)
+		testutil.Must(t, f.Flush())
 		disk.WantOrder("write Data.fs.blobsums", "create *.blob")
 	})
 }
@@ -64,7 +65,7 @@ func TestCopiedSumsAreDurableBeforeTheirName(t *testing.T) {
 		commit(t, s, Name{1, 1}, "one")
 		for name, copyTo := range map[string]func(string) error{"Data.fs.tr0": s.CopySums, "Data.fs.old": s.SaveOldSums} {
 			disk.Watch(dir)
-			check(t, copyTo(filepath.Join(dir, name)))
+			testutil.Must(t, copyTo(filepath.Join(dir, name)))
 			disk.WantOrder("write "+name+".blobsums*", "create "+name+".blobsums")
 		}
 	})
@@ -74,7 +75,7 @@ func TestDirectoryCreatedWithTheUmaskIsDurable(t *testing.T) {
 	fsynctest.Run(t, func(disk *fsynctest.Disk) {
 		dir := t.TempDir()
 		disk.Watch(dir)
-		check(t, CreateWithUmask(filepath.Join(dir, "var", "blobs"), true))
+		testutil.Must(t, CreateWithUmask(filepath.Join(dir, "var", "blobs"), true))
 		disk.WantDurable()
 	})
 }
@@ -86,9 +87,9 @@ func TestDistrustOfSumsIsDurable(t *testing.T) {
 		s := openStore(t, dir)
 		commit(t, s, Name{1, 1}, "one")
 		closeStore(t, s)
-		check(t, os.WriteFile(filepath.Join(dir, "blobs", blobdir.ReleasedSums), nil, 0o600))
+		testutil.Must(t, os.WriteFile(filepath.Join(dir, "blobs", blobdir.ReleasedSums), nil, 0o600))
 		disk.Watch(dir)
-		check(t, Distrust(t.Context(), filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs"), true))
+		testutil.Must(t, Distrust(t.Context(), filepath.Join(dir, "Data.fs"), filepath.Join(dir, "blobs"), true))
 		disk.WantOrder("write Data.fs.blobsums")
 		disk.WantDurable()
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -50,7 +51,7 @@ func (w *syncedFiles) sync(f *os.File) error {
 func (w *syncedFiles) wantDurable(t *testing.T, root, path string) {
 	t.Helper()
 	file, err := os.Lstat(path)
-	check(t, err)
+	testutil.Must(t, err)
 	isFile := func(synced fs.FileInfo) bool { return os.SameFile(synced, file) && synced.Size() == file.Size() }
 	if !slices.ContainsFunc(w.contents, isFile) {
 		t.Errorf("the contents of %s are not durable", path)
@@ -64,14 +65,14 @@ func (w *syncedFiles) wantDurable(t *testing.T, root, path string) {
 
 func stageRepair(t *testing.T, s *Store, name Name, contents string) (*Repair, error) {
 	sum, err := storage.SumBlob(t.Context(), strings.NewReader(contents))
-	check(t, err)
+	testutil.Must(t, err)
 	return s.StageRepair(t.Context(), name.OID, name.TID, sum, strings.NewReader(contents))
 }
 
 // replaceBlob repairs a blob as a verification does.
 func replaceBlob(t *testing.T, s *Store, name Name, contents string) (kept string, _ error) {
 	stamp, err := s.Stamp(t.Context(), name.OID, name.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	repair, err := stageRepair(t, s, name, contents)
 	if err != nil {
 		return "", err
@@ -105,13 +106,13 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 		"commit":          store(false),
 		"deferred commit": store(true),
 		"directory of a killed process": func(t *testing.T, a *replica) ([]string, error) {
-			check(t, os.MkdirAll(filepath.Dir(a.Path(far.OID, far.TID)), 0o700))
+			testutil.Must(t, os.MkdirAll(filepath.Dir(a.Path(far.OID, far.TID)), 0o700))
 			clear(a.dir.syncedParents)
 			return []string{a.Path(far.OID, far.TID)}, a.dir.linkDurably(a.path(), far)
 		},
 		"moved file": func(t *testing.T, a *replica) ([]string, error) {
 			upload := filepath.Join(t.TempDir(), "upload")
-			check(t, os.WriteFile(upload, []byte("moved"), 0o600))
+			testutil.Must(t, os.WriteFile(upload, []byte("moved"), 0o600))
 			return []string{a.Path(far.OID, far.TID)}, a.StageFile(t.Context(), Upload{OID: far.OID}, upload, install(t, a, false))
 		},
 		"undo": func(t *testing.T, a *replica) ([]string, error) {
@@ -151,13 +152,13 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 		},
 		"link to a packed blob": func(t *testing.T, a *replica) ([]string, error) {
 			link := a.Path(next.OID, next.TID)
-			check(t, os.Symlink(a.path(), link))
+			testutil.Must(t, os.Symlink(a.path(), link))
 			_, err := a.BeginSweep(t.Context(), []Name{one}, false)
 			return []string{link}, err
 		},
 		"rescue from the previous pack": func(t *testing.T, a *replica) ([]string, error) {
 			old := a.dir.old().file(far.OID, far.TID)
-			check(t, errors.Join(os.MkdirAll(filepath.Dir(old), 0o700), os.Link(a.path(), old)))
+			testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(old), 0o700), os.Link(a.path(), old)))
 			err := removeOldBlobs(t, a)
 			if err != nil && !osfile.Exists(old) {
 				t.Error("the old file is gone, although the new one may not last")
@@ -166,7 +167,7 @@ func waysToAddAFile() map[string]func(*testing.T, *replica) ([]string, error) {
 		},
 		"move from the other layout": func(t *testing.T, a *replica) ([]string, error) {
 			lawn := a.dir.otherLayout().file(far.OID, far.TID)
-			check(t, errors.Join(os.Mkdir(filepath.Dir(lawn), 0o700), os.Link(a.path(), lawn)))
+			testutil.Must(t, errors.Join(os.Mkdir(filepath.Dir(lawn), 0o700), os.Link(a.path(), lawn)))
 			a.dir.mixed = true
 			err := a.unifyLayout(t.Context())
 			if err != nil && !osfile.Exists(lawn) {
@@ -192,9 +193,9 @@ func commitTaken(t *testing.T, s *Store, names []Name) error {
 	}
 	for i, name := range names {
 		blob, err := taken[i].Open(t.Context())
-		check(t, err)
+		testutil.Must(t, err)
 		defer blob.Close()
-		check(t, s.Stage(t.Context(), Upload{OID: name.OID}, blob, func(b *Staged) error {
+		testutil.Must(t, s.Stage(t.Context(), Upload{OID: name.OID}, blob, func(b *Staged) error {
 			_, err := s.Install(t.Context(), b, name, false)
 			return err
 		}))
@@ -219,7 +220,7 @@ func TestAddedFileIsDurableOrItsFailedSyncIsReported(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, w := watchedReplica(t)
 			paths, err := add(t, a)
-			check(t, err)
+			testutil.Must(t, err)
 			for _, path := range paths {
 				w.wantDurable(t, a.Dir(), path)
 			}
@@ -262,7 +263,7 @@ func TestRemovalOfAnOrphanIsDurable(t *testing.T) {
 	s, synced := openStore(t, t.TempDir()), false
 	path := commit(t, s, one, "orphan")
 	s.Hooks().SetSync(func(f *os.File) error { synced = f.Name() == filepath.Dir(path) && !osfile.Exists(path); return nil })
-	if check(t, s.RemoveOrphan(one, func() (bool, error) { return false, nil })); !synced {
+	if testutil.Must(t, s.RemoveOrphan(one, func() (bool, error) { return false, nil })); !synced {
 		t.Error("the directory was not synced")
 	}
 }
@@ -270,7 +271,7 @@ func TestRemovalOfAnOrphanIsDurable(t *testing.T) {
 func TestSavedBlobsHaveADurableDirectory(t *testing.T) {
 	a, w := watchedReplica(t)
 	log := a.opts.DataFile + ".tr0"
-	check(t, a.Save(t.Context(), log, []Name{one}))
+	testutil.Must(t, a.Save(t.Context(), log, []Name{one}))
 	if w.names[log+".blobs"] == nil {
 		t.Error("a power cut could lose the saved blobs")
 	}
@@ -283,12 +284,12 @@ func TestSumsThatCannotBeRecomputedAreDurable(t *testing.T) {
 		"received damage": func(t *testing.T, a, b *replica) {
 			b.others = nil
 			b.lose(t)
-			check(t, copyBlobTo(t, a.Store, Name{2, 2}, b))
+			testutil.Must(t, copyBlobTo(t, a.Store, Name{2, 2}, b))
 		},
 		"damage that was copied": func(t *testing.T, a, b *replica) {
 			a.others = nil
 			a.lose(t)
-			check(t, copyBlobTo(t, b.Store, Name{2, 2}, a))
+			testutil.Must(t, copyBlobTo(t, b.Store, Name{2, 2}, a))
 			if !a.dir.table.get(one.lost()).is(copied) {
 				t.Error("the damage is not marked")
 			}
@@ -297,16 +298,16 @@ func TestSumsThatCannotBeRecomputedAreDurable(t *testing.T) {
 		"accepted replacement": func(t *testing.T, a, _ *replica) {
 			a.distrustSums(t)
 			overwrite(t, a.path(), "from tape")
-			check(t, a.AcceptReplaced(t.Context()))
+			testutil.Must(t, a.AcceptReplaced(t.Context()))
 		},
 		"merged table of version 0.7": func(t *testing.T, a, b *replica) {
 			commit(t, b.Store, Name{2, 2}, "other")
-			check(t, os.Link(b.dir.table.path(), a.releasedTable()))
-			check(t, a.importReleased(t.Context()))
+			testutil.Must(t, os.Link(b.dir.table.path(), a.releasedTable()))
+			testutil.Must(t, a.importReleased(t.Context()))
 		},
 		"end of an adoption": func(t *testing.T, a, _ *replica) {
 			commit(t, a.Store, Name{2, 2}, "other")
-			check(t, a.SyncSums())
+			testutil.Must(t, a.SyncSums())
 		},
 		"close": func(t *testing.T, a, _ *replica) {
 			commit(t, a.Store, Name{2, 2}, "other")
@@ -340,13 +341,13 @@ func (r *replica) lose(t *testing.T) {
 // distrustSums marks the sums of blob one as unconfirmed.
 func (r *replica) distrustSums(t *testing.T) {
 	t.Helper()
-	check(t, r.dir.table.put(one, r.dir.table.get(one).with(unconfirmed)))
+	testutil.Must(t, r.dir.table.put(one, r.dir.table.get(one).with(unconfirmed)))
 }
 
 // copyBlobTo commits blob one of source under the given name, as a resync does.
 func copyBlobTo(t *testing.T, s *Store, name Name, source *replica) error {
 	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	return s.Stage(t.Context(), Upload{OID: name.OID}, blob, func(b *Staged) error { finish(t, s, b, name, false); return nil })
 }
@@ -363,7 +364,7 @@ func TestFailedSyncOfABlobsNameFailsTheStorage(t *testing.T) {
 	s.opts.Fail = func(string, error) { failed = true }
 	s.Hooks().SetSync(func(*os.File) error { return syscall.EIO })
 	_, err := s.Install(t.Context(), staged, one, false)
-	check(t, err)
+	testutil.Must(t, err)
 	if err := s.SyncInstalled(t.Context(), []Name{one}); err == nil || !failed {
 		t.Errorf("the storage has failed: %t, %v", failed, err)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -42,11 +43,11 @@ func TestRepairKeepsTheReplacedBlob(t *testing.T) {
 func TestBlobThatCannotBeKeptIsNotReplaced(t *testing.T) {
 	a, _ := pair(t, "good")
 	obstacle := filepath.Join(a.Dir(), setaside.BlobDir)
-	check(t, os.WriteFile(obstacle, nil, 0o600))
+	testutil.Must(t, os.WriteFile(obstacle, nil, 0o600))
 	overwrite(t, a.path(), "from tape")
 	wantBlob(t, a.Store, one, "good")
 	wantError[*storage.UnavailableError](t, a.Verify(t.Context(), one.OID, one.TID)) // its caller would read the file
-	check(t, os.Remove(obstacle))
+	testutil.Must(t, os.Remove(obstacle))
 	a.want(t, "from tape", heal.Postponed, heal.Postponed)
 	wantBlob(t, a.Store, one, "good")
 	a.want(t, "good", heal.Postponed, heal.Postponed, heal.Repaired)
@@ -71,13 +72,15 @@ func TestBackupDoesNotOverwriteBackendsThatAgree(t *testing.T) {
 func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
 	for name, damage := range map[string]func(a, b, backup *replica){
 		"other damage": func(a, b, _ *replica) { overwrite(t, b.path(), "bad") },
-		"one file":     func(a, b, _ *replica) { check(t, errors.Join(os.Remove(b.path()), os.Link(a.path(), b.path()))) },
-		"one in sync":  func(_, b, _ *replica) { b.outside = true },
+		"one file": func(a, b, _ *replica) {
+			testutil.Must(t, errors.Join(os.Remove(b.path()), os.Link(a.path(), b.path())))
+		},
+		"one in sync": func(_, b, _ *replica) { b.outside = true },
 		"copied by a resync": func(a, b, backup *replica) {
 			b.RemoveTruncated(t.Context(), []Name{one})
 			a.others = []*replica{b}
 			a.wantRefused(t)
-			check(t, copyBlobTo(t, b.Store, one, a))
+			testutil.Must(t, copyBlobTo(t, b.Store, one, a))
 			a.others, a.faults = append(a.others, backup), nil
 		},
 	} {
@@ -93,7 +96,7 @@ func TestBackupRepairsBackendsThatDoNotAgreeIndependently(t *testing.T) {
 
 func TestBackupSuppliesNothingBesideAnUnknownLog(t *testing.T) {
 	distrust := func(r *replica) {
-		r.reopen(t, func() { check(t, Distrust(t.Context(), r.opts.DataFile, r.Dir(), false)) })
+		r.reopen(t, func() { testutil.Must(t, Distrust(t.Context(), r.opts.DataFile, r.Dir(), false)) })
 	}
 	a, b, _ := backedUp(t, "clear")
 	for _, r := range []*replica{a, b} {
@@ -112,7 +115,7 @@ func TestBackupSuppliesNothingBesideAnUnknownLog(t *testing.T) {
 			overwrite(t, alone.path(), "encrypted")
 			wantBlob(t, alone.Store, one, "encrypted")
 		}
-		check(t, alone.Confirm(t.Context()))
+		testutil.Must(t, alone.Confirm(t.Context()))
 		if overwrite(t, alone.path(), "encrypted"); converted {
 			wantBlob(t, alone.Store, one, "encrypted")
 		} else {
@@ -145,7 +148,7 @@ func TestBackupRepairsOnlyTheDecayOfASingleBackend(t *testing.T) {
 func TestFlagOfARecentFileIsIgnored(t *testing.T) {
 	a, _ := pair(t, "good")
 	const recent = 1 // in a table of version 0.8
-	check(t, a.dir.table.put(one, a.dir.table.get(one).with(recent)))
+	testutil.Must(t, a.dir.table.put(one, a.dir.table.get(one).with(recent)))
 	overwrite(t, a.path(), "good\x00\x00")
 	wantBlob(t, a.Store, one, "good")
 	a.want(t, "good", heal.Repaired)
@@ -159,7 +162,7 @@ func TestBlobThatIsAcceptedDuringAReadIsNoFault(t *testing.T) {
 	overwrite(t, b.path(), replacement)
 	backup.asked = func() {
 		_, err := replaceBlob(t, a.Store, one, replacement)
-		check(t, err)
+		testutil.Must(t, err)
 	}
 	wantBlob(t, a.Store, one, replacement)
 	a.want(t, replacement)

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -106,7 +107,7 @@ func flipped(contents string, at int) string {
 
 func overwrite(t testing.TB, path, contents string) {
 	t.Helper()
-	check(t, errors.Join(os.Chmod(path, 0o600), os.WriteFile(path, []byte(contents), 0)))
+	testutil.Must(t, errors.Join(os.Chmod(path, 0o600), os.WriteFile(path, []byte(contents), 0)))
 }
 
 func wantError[E error](t *testing.T, err error) {
@@ -143,7 +144,7 @@ func TestRandomDamageIsRepairedByTheRead(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			blob, err := a.Open(ctx, one.OID, one.TID)
 			cancel()
-			check(t, err)
+			testutil.Must(t, err)
 			defer blob.Close()
 			if got, err := io.ReadAll(blob); string(got) != good || err != nil {
 				t.Fatalf("read other contents: %d bytes of %d, %v", len(got), len(good), err)
@@ -236,9 +237,9 @@ func TestBlobThatWasAdoptedDuringACopyIsNeverShortened(t *testing.T) {
 	a, b := pair(t, "half")
 	for _, r := range []*replica{a, b} {
 		r.dir.table.free(one)
-		check(t, os.Chtimes(r.path(), time.Time{}, time.Unix(0, 0))) // as rsync leaves a partial file
+		testutil.Must(t, os.Chtimes(r.path(), time.Time{}, time.Unix(0, 0))) // as rsync leaves a partial file
 		_, _, err := r.Adopt(t.Context(), []Name{one}, chunkSize, true)
-		check(t, err)
+		testutil.Must(t, err)
 	}
 	overwrite(t, a.path(), "half and the rest")
 	wantBlob(t, a.Store, one, "half") // or else bytes were appended
@@ -260,7 +261,7 @@ func TestRepairDoesNotBringBackARemovedBlob(t *testing.T) {
 func TestRepairLeavesHardLinksAlone(t *testing.T) {
 	a, _ := pair(t, "good")
 	link := filepath.Join(t.TempDir(), "link")
-	check(t, os.Link(a.path(), link))
+	testutil.Must(t, os.Link(a.path(), link))
 	overwrite(t, link, "evil")
 	wantBlob(t, a.Store, one, "good")
 	if got, err := os.ReadFile(link); string(got) != "evil" {
@@ -273,7 +274,7 @@ func TestReaderDoesNotMixTwoVersions(t *testing.T) {
 	a, _ := pair(t, good)
 	overwrite(t, a.path(), flipped(good, chunkSize))
 	blob, err := a.Open(t.Context(), one.OID, one.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	commit(t, a.Store, one, flipped(good, 0))
 	_, err = io.ReadAll(blob)
@@ -316,7 +317,7 @@ func TestCopyOfDamageWithFreshSumsDecidesNothing(t *testing.T) {
 	overwrite(t, a.path(), "evil")
 	a.wantRefused(t)
 	commit(t, b.Store, one, "evil")
-	check(t, a.PruneSums(nil, t.Context().Err))
+	testutil.Must(t, a.PruneSums(nil, t.Context().Err))
 	closeStore(t, a.Store)
 	a.start(t, filepath.Dir(a.Dir()))
 	a.wantRefused(t)

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,20 +22,20 @@ func TestReadOnlyStoreChecksReadsAgainstEitherTable(t *testing.T) {
 			opts.ReadOnly, opts.IgnoreSums = true, state == "foreign"
 			switch state {
 			case "released":
-				check(t, os.Rename(a.dir.table.path(), filepath.Join(a.Dir(), blobdir.ReleasedSums)))
+				testutil.Must(t, os.Rename(a.dir.table.path(), filepath.Join(a.Dir(), blobdir.ReleasedSums)))
 			case "unconfirmed":
-				check(t, Distrust(t.Context(), opts.DataFile, "", false))
+				testutil.Must(t, Distrust(t.Context(), opts.DataFile, "", false))
 			}
 			s, err := Open(t.Context(), a.Dir(), opts)
-			check(t, err)
+			testutil.Must(t, err)
 			_, refusal := read(t.Context(), s, one)
 			_, err = read(heal.ForCopy(t.Context()), s, one)
 			if state == "current" || state == "released" {
 				wantError[*heal.ConfinedError](t, refusal)
 				wantError[*heal.DamagedBlobError](t, err)
 			} else {
-				check(t, refusal)
-				check(t, err)
+				testutil.Must(t, refusal)
+				testutil.Must(t, err)
 			}
 		})
 	}
@@ -45,9 +46,9 @@ func TestFollowerWithOutdatedSumsIsASource(t *testing.T) {
 	var outdated sums
 	outdated.add([]byte("original"))
 	follower.outside = true
-	check(t, follower.dir.table.put(one, outdated.with(unconfirmed)))
+	testutil.Must(t, follower.dir.table.put(one, outdated.with(unconfirmed)))
 	overwrite(t, a.path(), "convertex")
-	check(t, a.Verify(t.Context(), one.OID, one.TID))
+	testutil.Must(t, a.Verify(t.Context(), one.OID, one.TID))
 	a.want(t, "converted", heal.Repaired)
 }
 
@@ -56,19 +57,19 @@ func TestDamagedReplacementHasItsSumsBeforeItsName(t *testing.T) {
 	source.others = nil
 	overwrite(t, source.path(), "evil")
 	blob, err := source.Open(heal.ForCopy(t.Context()), one.OID, one.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	sum, _ := storage.SumBlob(t.Context(), strings.NewReader("evil"))
 	target := new(replica).start(t, t.TempDir())
 	staged, err := target.StageRepair(t.Context(), one.OID, one.TID, sum, blob)
-	check(t, err)
+	testutil.Must(t, err)
 	table, inTime := target.dir.table, false
 	table.durable, table.syncFile = true, func(*os.File) error {
 		inTime = !osfile.Exists(target.path())
 		return nil
 	}
 	_, err = staged.Place(t.Context(), "")
-	if check(t, err); !inTime || table.get(one.lost()) == nil {
+	if testutil.Must(t, err); !inTime || table.get(one.lost()) == nil {
 		t.Error("a crash could leave the damage without its sums")
 	}
 }

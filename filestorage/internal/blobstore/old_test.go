@@ -5,6 +5,7 @@ import (
 	"os"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -12,13 +13,13 @@ import (
 func TestSavedLogSuppliesOnlyBlobsThatHaveSums(t *testing.T) {
 	a, _ := pair(t, "saved")
 	log := a.opts.DataFile + ".tr0"
-	check(t, os.WriteFile(log, []byte("FS30"), 0o600))
-	check(t, a.Save(t.Context(), log, []Name{one}))
-	check(t, os.Remove(a.path()))
+	testutil.Must(t, os.WriteFile(log, []byte("FS30"), 0o600))
+	testutil.Must(t, a.Save(t.Context(), log, []Name{one}))
+	testutil.Must(t, os.Remove(a.path()))
 	a.FindSaved()
 
 	blob, err := a.OpenSetAside(t.Context(), one)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); string(got) != "saved" || err != nil {
 		t.Errorf("with sums, the saved log supplies %q, %v", got, err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -59,14 +60,14 @@ func TestRewriteOfTheLogExcusesNoEarlierDamage(t *testing.T) {
 	a, _ := pair(t, "good")
 	a.others = nil
 	a.lose(t)
-	a.reopen(t, func() { check(t, Distrust(t.Context(), a.opts.DataFile, "", false)) })
+	a.reopen(t, func() { testutil.Must(t, Distrust(t.Context(), a.opts.DataFile, "", false)) })
 	a.wantRefused(t)
 }
 
 func TestCutBlobIsMarkedOnlyIfBothCopiesAreThoseThatWereCompared(t *testing.T) {
 	sum := func(contents string) storage.BlobSum {
 		s, err := storage.SumBlob(t.Context(), strings.NewReader(contents))
-		check(t, err)
+		testutil.Must(t, err)
 		return s
 	}
 	for _, c := range []struct{ part, whole, sums string }{{"go", "good", "good"}, {"GO", "good", ""}, {"go", "gold", ""}} {
@@ -74,7 +75,7 @@ func TestCutBlobIsMarkedOnlyIfBothCopiesAreThoseThatWereCompared(t *testing.T) {
 		a.dir.table.free(one)
 		overwrite(t, a.path(), "go")
 		cut := heal.CutBlob{OID: one.OID, TID: one.TID, Part: sum(c.part), Whole: sum(c.whole)}
-		check(t, a.MarkCut(t.Context(), cut))
+		testutil.Must(t, a.MarkCut(t.Context(), cut))
 		a.wantSums(t, c.sums)
 	}
 }
@@ -87,7 +88,7 @@ func TestBlobOutsideAMirrorIsCheckedWhileItIsRead(t *testing.T) {
 	a.opts.ReadTimeout = diskguard.NoTimeout
 	overwrite(t, a.path(), flipped(good, chunkSize+7))
 	blob, err := a.Open(t.Context(), one.OID, one.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); string(got) != good[:chunkSize] || !heal.IsUnreadable(err) {
 		t.Errorf("got %d bytes, %v; want the first chunk and a refusal", len(got), err)

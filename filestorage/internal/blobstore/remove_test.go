@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -25,7 +26,7 @@ func wantContents(t *testing.T, path, want string) {
 
 func placeFile(t *testing.T, path, contents string) {
 	t.Helper()
-	check(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(contents), 0o600)))
+	testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(contents), 0o600)))
 }
 
 func TestOrphanStaysIfItsRecordCannotBeRead(t *testing.T) {
@@ -38,7 +39,7 @@ func TestOrphanStaysIfItsRecordCannotBeRead(t *testing.T) {
 
 func TestTruncatedBlobStaysWhileALinkMayNeedIt(t *testing.T) {
 	a, w := watchedReplica(t)
-	check(t, os.Symlink(a.path(), a.Path(1, 2)))
+	testutil.Must(t, os.Symlink(a.path(), a.Path(1, 2)))
 	w.failing = 1
 	a.RemoveTruncated(t.Context(), []Name{one})
 	wantContents(t, a.path(), "good")
@@ -48,8 +49,8 @@ func TestBlobThatIsNeededAgainKeepsItsFileAndItsSums(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		a, _ := pair(t, "good")
 		sweep, err := a.BeginSweep(t.Context(), []Name{one}, keep)
-		check(t, err)
-		check(t, sweep.Remove(one, true))
+		testutil.Must(t, err)
+		testutil.Must(t, sweep.Remove(one, true))
 		a.want(t, "good")
 		a.wantSums(t, "good")
 	}
@@ -59,7 +60,7 @@ func TestRemovalOfABlobKeepsTheLinkToItsDirectory(t *testing.T) {
 	a, _ := pair(t, "good")
 	commit(t, a.Store, Name{1, 2}, "truncated")
 	dir, elsewhere := filepath.Dir(a.path()), filepath.Join(t.TempDir(), "moved")
-	check(t, errors.Join(os.Rename(dir, elsewhere), os.Symlink(elsewhere, dir)))
+	testutil.Must(t, errors.Join(os.Rename(dir, elsewhere), os.Symlink(elsewhere, dir)))
 	a.RemoveTruncated(t.Context(), []Name{{1, 2}})
 	wantBlob(t, a.Store, one, "good")
 }
@@ -77,7 +78,7 @@ func TestListingRemovesOnlyTemporaryFilesOfEarlierSessions(t *testing.T) {
 		placeFile(t, path, "staged")
 	}
 	_, err := a.List(t.Context())
-	check(t, err)
+	testutil.Must(t, err)
 	for path, stays := range files {
 		if osfile.Exists(path) != stays {
 			t.Errorf("%s stays: %t", path, !stays)
@@ -87,7 +88,7 @@ func TestListingRemovesOnlyTemporaryFilesOfEarlierSessions(t *testing.T) {
 
 func TestBlobThatCannotBeSavedFailsTheSave(t *testing.T) {
 	a, _ := pair(t, "good")
-	check(t, errors.Join(os.Remove(a.path()), os.Mkdir(a.path(), 0o700))) // it can be neither linked nor copied
+	testutil.Must(t, errors.Join(os.Remove(a.path()), os.Mkdir(a.path(), 0o700))) // it can be neither linked nor copied
 	if err := a.Save(t.Context(), a.opts.DataFile+".tr0", []Name{one}); err == nil {
 		t.Error("the truncation would continue")
 	}
@@ -106,7 +107,7 @@ func TestUnmountedDirectoryDoesNotPassForAnEmptyOne(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, _ := pair(t, "good")
 			away, filter := a.Dir()+".away", a.NewFilter()
-			check(t, errors.Join(os.Rename(a.Dir(), away), os.Mkdir(a.Dir(), 0o700)))
+			testutil.Must(t, errors.Join(os.Rename(a.Dir(), away), os.Mkdir(a.Dir(), 0o700)))
 			if id != "" {
 				placeFile(t, filepath.Join(a.Dir(), blobdir.IDFile), id)
 			}
@@ -120,9 +121,9 @@ func TestUnmountedDirectoryDoesNotPassForAnEmptyOne(t *testing.T) {
 				t.Error("a blob was stored in the mount point")
 			}
 			filter.mayHave(one.OID)
-			check(t, a.PruneSums(nil, t.Context().Err))
+			testutil.Must(t, a.PruneSums(nil, t.Context().Err))
 
-			check(t, errors.Join(os.RemoveAll(a.Dir()), os.Rename(away, a.Dir())))
+			testutil.Must(t, errors.Join(os.RemoveAll(a.Dir()), os.Rename(away, a.Dir())))
 			if a.wantSums(t, "good"); !filter.mayHave(one.OID) {
 				t.Error("a copy would omit the blob")
 			}
@@ -133,19 +134,19 @@ func TestUnmountedDirectoryDoesNotPassForAnEmptyOne(t *testing.T) {
 func TestFilterExcludesNoObjectWhoseDirectoryItCannotList(t *testing.T) {
 	a, _ := pair(t, "good")
 	parent, filter := filepath.Dir(filepath.Dir(a.path())), a.NewFilter()
-	check(t, errors.Join(os.RemoveAll(parent), os.Symlink(filepath.Base(parent), parent)))
+	testutil.Must(t, errors.Join(os.RemoveAll(parent), os.Symlink(filepath.Base(parent), parent)))
 	if !filter.mayHave(one.OID) {
 		t.Error("a copy would omit the blob")
 	}
 }
 
 func TestPackRescuesTheLastCopyOfABlob(t *testing.T) {
-	unsummed := func(a *replica) { check(t, os.Remove(a.path())); a.dir.table.free(one) }
+	unsummed := func(a *replica) { testutil.Must(t, os.Remove(a.path())); a.dir.table.free(one) }
 	for name, c := range map[string]struct {
 		prepare func(a, b *replica)
 		rescued bool
 	}{
-		"with sums":               {func(a, _ *replica) { check(t, os.Remove(a.path())) }, true},
+		"with sums":               {func(a, _ *replica) { testutil.Must(t, os.Remove(a.path())) }, true},
 		"on an in-sync backend":   {func(a, _ *replica) { unsummed(a) }, false}, // whose file may be newer
 		"only on a follower":      {func(a, b *replica) { unsummed(a); b.outside = true }, true},
 		"on an absent backend":    {func(a, b *replica) { unsummed(a); b.down = true }, true},
@@ -155,7 +156,7 @@ func TestPackRescuesTheLastCopyOfABlob(t *testing.T) {
 			a, b := pair(t, "good")
 			placeFile(t, a.dir.old().file(one.OID, one.TID), "good")
 			c.prepare(a, b)
-			if check(t, removeOldBlobs(t, a)); osfile.Exists(a.path()) != c.rescued || osfile.Exists(a.dir.old().path) {
+			if testutil.Must(t, removeOldBlobs(t, a)); osfile.Exists(a.path()) != c.rescued || osfile.Exists(a.dir.old().path) {
 				t.Errorf("rescued: %t, the old directory is left: %t", osfile.Exists(a.path()), osfile.Exists(a.dir.old().path))
 			}
 		})
@@ -167,7 +168,7 @@ func TestRescueDoesNotOverwriteABlobThatHasReturned(t *testing.T) {
 	placeFile(t, a.dir.old().file(one.OID, one.TID), "outvoted")
 	a.RemoveTruncated(t.Context(), []Name{one})
 	b.down, b.asked = true, func() { commit(t, a.Store, one, "good") }
-	check(t, removeOldBlobs(t, a))
+	testutil.Must(t, removeOldBlobs(t, a))
 	a.want(t, "good")
 }
 
@@ -176,7 +177,7 @@ func TestPackKeepsTheIntactOldFileOfABlobThatStaysDamaged(t *testing.T) {
 	a.others = nil
 	placeFile(t, a.dir.old().file(one.OID, one.TID), "good")
 	overwrite(t, a.path(), "[redacted]") // it stays until an operator decides
-	check(t, removeOldBlobs(t, a))
+	testutil.Must(t, removeOldBlobs(t, a))
 	kept, _ := filepath.Glob(filepath.Join(a.Dir(), setaside.BlobDir, "*"))
 	if len(kept) != 1 {
 		t.Fatalf("kept %q", kept)
@@ -211,12 +212,12 @@ func TestSavedFileStandsInOnlyForTheSameBytes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "saved")
 	placeFile(t, path, "saved")
 	f, err := os.Open(path)
-	check(t, err)
+	testutil.Must(t, err)
 	defer f.Close()
 	for _, contents := range []string{"saved", "sav", "saved, and more", "other", ""} {
 		for _, end := range []error{io.EOF, syscall.ECONNRESET} {
 			_, err := f.Seek(0, io.SeekStart)
-			check(t, err)
+			testutil.Must(t, err)
 			source := &endingReader{strings.NewReader(contents), end}
 			got, err := io.ReadAll(sameOrOther(t.Context(), &blobdir.Existing{File: f, Size: 5}, source))
 			if string(got) != contents || (err == nil) != (end == io.EOF) {
@@ -243,19 +244,19 @@ func (r *endingReader) Read(p []byte) (int, error) {
 func TestFileThatWasReplacedSinceItsOpeningIsNotShared(t *testing.T) {
 	a, b := pair(t, "good")
 	f, err := os.Open(b.path())
-	check(t, err)
+	testutil.Must(t, err)
 	defer f.Close()
 	commit(t, b.Store, one, "replaced")
 	two := Name{2, 2}
 	accept := func(staged *Staged) error { finish(t, a.Store, staged, two, false); return nil }
-	check(t, a.Stage(t.Context(), Upload{OID: two.OID}, &blobdir.Existing{File: f, Size: 4, Own: true}, accept))
+	testutil.Must(t, a.Stage(t.Context(), Upload{OID: two.OID}, &blobdir.Existing{File: f, Size: 4, Own: true}, accept))
 	wantBlob(t, a.Store, two, "good")
 }
 
 func TestBlobThatCannotMoveToTheOldDirectoryStaysWithItsSums(t *testing.T) {
 	a, _ := pair(t, "good")
 	sweep, err := a.BeginSweep(t.Context(), []Name{one}, true)
-	check(t, err)
+	testutil.Must(t, err)
 	placeFile(t, filepath.Join(a.dir.old().file(one.OID, one.TID), "obstacle"), "")
 	if err := sweep.Remove(one, false); err == nil {
 		t.Error("the failure is not reported")
@@ -268,7 +269,7 @@ func TestPackedBlobDoesNotReturnFromTheOldDirectory(t *testing.T) {
 	a, _ := pair(t, "good")
 	a.others = nil
 	placeFile(t, a.dir.old().file(2, 2), "packed")
-	check(t, a.RemoveOld(t.Context(), func(Name) (bool, error) { return false, nil }, t.Context().Err))
+	testutil.Must(t, a.RemoveOld(t.Context(), func(Name) (bool, error) { return false, nil }, t.Context().Err))
 	wantFiles(t, a.Dir(), one)
 }
 
@@ -285,8 +286,8 @@ func TestOldBlobsStayWhileAnotherStorageHasTheDirectory(t *testing.T) {
 	placeFile(t, old, "from its pack")
 	opts.DataFile = filepath.Join(t.TempDir(), "Data.fs")
 	other, err := Open(t.Context(), a.Dir(), opts)
-	check(t, err)
+	testutil.Must(t, err)
 	defer closeStore(t, other)
-	check(t, a.RemoveOld(t.Context(), func(Name) (bool, error) { return false, nil }, t.Context().Err))
+	testutil.Must(t, a.RemoveOld(t.Context(), func(Name) (bool, error) { return false, nil }, t.Context().Err))
 	wantContents(t, old, "from its pack")
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -24,9 +25,9 @@ func TestRepairReplacesNothingThatItHasNotChecked(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, _ := pair(t, "good")
 			stamp, err := a.Stamp(t.Context(), one.OID, one.TID)
-			check(t, err)
+			testutil.Must(t, err)
 			repair, err := stageRepair(t, a.Store, one, "elected")
-			check(t, err)
+			testutil.Must(t, err)
 			meanwhile(a, repair)
 			if _, err := repair.Place(t.Context(), stamp); err == nil {
 				t.Error("the repair has succeeded")
@@ -42,7 +43,7 @@ func TestRepairOverwritesNoFileThatWasKeptEarlier(t *testing.T) {
 		first := filepath.Join(a.Dir(), setaside.BlobDir, fmt.Sprintf("%v-%v.0", one.OID, one.TID))
 		placeFile(t, first+suffix, "earlier")
 		kept, err := replaceBlob(t, a.Store, one, "elected")
-		if check(t, err); strings.HasPrefix(kept, first) {
+		if testutil.Must(t, err); strings.HasPrefix(kept, first) {
 			t.Errorf("two files have the number of %s", kept)
 		}
 		wantContents(t, first+suffix, "earlier")
@@ -60,7 +61,7 @@ func TestOutvotedSumsAreGoneBeforeTheReplacementHasItsName(t *testing.T) {
 		return nil
 	})
 	_, err := replaceBlob(t, a.Store, one, "elected")
-	check(t, err)
+	testutil.Must(t, err)
 	a.wantSums(t, "elected")
 }
 
@@ -71,10 +72,10 @@ func TestReplacementOfALostBlobKeepsTheOldSumsOnlyIfTheDamageReturns(t *testing.
 	}{{true, "evil", "good"}, {true, "elected", "elected"}, {false, "evil", "evil"}} { // an operator accepts the last one
 		a, _ := pair(t, "good")
 		if a.lose(t); c.missing {
-			check(t, os.Remove(a.path()))
+			testutil.Must(t, os.Remove(a.path()))
 		}
 		_, err := replaceBlob(t, a.Store, one, c.contents)
-		check(t, err)
+		testutil.Must(t, err)
 		a.wantSums(t, c.sums)
 	}
 }
@@ -85,7 +86,7 @@ func TestUndoOfALostBlobKeepsItsDamageKnown(t *testing.T) {
 	a.lose(t)
 	undo := Name{one.OID, 2}
 	_, err := a.InstallEarlier(t.Context(), one.TID, undo, false)
-	check(t, err)
+	testutil.Must(t, err)
 	commit(t, b.Store, undo, "evil") // a copy without sums, which must not confirm it
 	a.others = []*replica{b}
 	_, err = read(heal.ForCopy(t.Context()), a.Store, undo)
@@ -97,7 +98,7 @@ func TestChunkThatDecaysDuringARepairIsNotCopied(t *testing.T) {
 	a, b := pair(t, good)
 	overwrite(t, a.path(), flipped(good, chunkSize))
 	damaged, err := os.Stat(a.path())
-	check(t, err)
+	testutil.Must(t, err)
 	b.asked = func() {
 		b.asked = func() {}
 		a.Hooks().SetReadAt(func(f *os.File, p []byte, off int64) (int, error) {
@@ -117,7 +118,7 @@ func TestSmallBlobIsCheckedBeforeItIsPreloaded(t *testing.T) {
 		a, _ := pair(t, "good")
 		overwrite(t, a.path(), damaged)
 		blob, err := a.Open(t.Context(), one.OID, one.TID)
-		check(t, err)
+		testutil.Must(t, err)
 		if got, err := io.ReadAll(blob); string(got) != "good" || errors.Join(err, blob.Close()) != nil {
 			t.Errorf("%q reads as %q, %v", damaged, got, err)
 		}
@@ -128,7 +129,7 @@ func TestBlobWithoutSumsThatShrinksFailsItsReader(t *testing.T) {
 	a, _ := pair(t, string(make([]byte, maxPreloaded+1)))
 	a.dir.table.free(one)
 	blob, err := a.Open(t.Context(), one.OID, one.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	overwrite(t, a.path(), "go")
 	_, err = io.ReadAll(blob)
@@ -157,7 +158,7 @@ func TestZerosInPlaceOfABadSectorReachNoClient(t *testing.T) {
 // resynced returns a new replica without peers that has copied blob one.
 func (r *replica) resynced(t *testing.T) *replica {
 	target := new(replica).start(t, t.TempDir())
-	check(t, copyBlobTo(t, target.Store, one, r))
+	testutil.Must(t, copyBlobTo(t, target.Store, one, r))
 	return target
 }
 
@@ -227,9 +228,9 @@ func TestTablesThatDisagreeCheckNoCopy(t *testing.T) {
 	a, b := pair(t, "outdated")
 	commit(t, b.Store, one, "good")
 	overwrite(t, a.path(), "good")
-	check(t, os.Link(b.dir.table.path(), a.releasedTable()))
+	testutil.Must(t, os.Link(b.dir.table.path(), a.releasedTable()))
 	files, err := OpenFiles(t.Context(), a.opts.DataFile, a.Dir(), false)
-	check(t, err)
+	testutil.Must(t, err)
 	if damaged, err := files.IsDamaged(t.Context(), one); damaged || errors.Join(err, files.Close()) != nil {
 		t.Errorf("damaged: %t, %v", damaged, err)
 	}
@@ -237,7 +238,7 @@ func TestTablesThatDisagreeCheckNoCopy(t *testing.T) {
 
 func TestAddedBlobReplacesOnlyWhatItMay(t *testing.T) {
 	unsummed := func(a *replica) { a.dir.table.free(one) }
-	missing := func(a *replica) { check(t, os.Remove(a.path())) }
+	missing := func(a *replica) { testutil.Must(t, os.Remove(a.path())) }
 	for name, c := range map[string]struct {
 		prepare        func(*replica)
 		own, isDamaged bool
@@ -259,11 +260,11 @@ func TestAddedBlobReplacesOnlyWhatItMay(t *testing.T) {
 				blob.end = &heal.DamagedBlobError{Sums: inheritance{Size: good.size, CRCs: good.crcs}.String()}
 			}
 			files, err := OpenFiles(t.Context(), a.opts.DataFile, a.Dir(), false)
-			if check(t, err); c.own {
+			if testutil.Must(t, err); c.own {
 				files.Own()
 			}
 			_, _, err = files.Add(t.Context(), one.OID, one.TID, blob)
-			check(t, errors.Join(err, files.Close()))
+			testutil.Must(t, errors.Join(err, files.Close()))
 			if got, _ := os.ReadFile(a.path()); string(got) != c.want {
 				t.Errorf("the file has %q, want %q", got, c.want)
 			}
@@ -277,9 +278,9 @@ func TestAddedBlobReplacesOnlyWhatItMay(t *testing.T) {
 func TestBlobWhoseSourceFailsIsNotAdded(t *testing.T) {
 	a, _ := pair(t, "good")
 	files, err := OpenFiles(t.Context(), a.opts.DataFile, a.Dir(), false)
-	check(t, err)
+	testutil.Must(t, err)
 	_, _, err = files.Add(t.Context(), 2, 2, &endingReader{strings.NewReader("half"), syscall.ECONNRESET})
-	if check(t, files.Close()); !errors.Is(err, syscall.ECONNRESET) {
+	if testutil.Must(t, files.Close()); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("got %v", err)
 	}
 	wantFiles(t, a.Dir(), one)
@@ -290,7 +291,7 @@ func TestSmallBlobWithoutSumsIsNotPreloadedAfterAFailedRead(t *testing.T) {
 	a.dir.table.free(one)
 	a.breakSector(t, 0)
 	blob, err := a.Open(t.Context(), one.OID, one.TID)
-	check(t, err)
+	testutil.Must(t, err)
 	defer blob.Close()
 	if got, err := io.ReadAll(blob); err == nil {
 		t.Errorf("got %q", got)
@@ -302,7 +303,7 @@ func TestFileWithOtherBytesAndABadSectorIsKept(t *testing.T) {
 	a, _ := pair(t, good)
 	overwrite(t, a.path(), flipped(good, 0))
 	a.breakSector(t, chunkSize)
-	check(t, a.Verify(t.Context(), one.OID, one.TID))
+	testutil.Must(t, a.Verify(t.Context(), one.OID, one.TID))
 	wantContents(t, a.faults[0].Kept, flipped(good, 0))
 }
 
@@ -411,8 +412,8 @@ func TestCutCopyDoesNotConfirmWhatPrecedesABadSector(t *testing.T) {
 func TestFailedRepairOfAnExtendedBlobAsksForNoResync(t *testing.T) {
 	a, _ := pair(t, "half")
 	overwrite(t, a.path(), "half and the rest")
-	check(t, os.Remove(a.dir.temp()))
+	testutil.Must(t, os.Remove(a.dir.temp()))
 	placeFile(t, a.dir.temp(), "no directory")
 	a.wantConfined(t, a.Verify(t.Context(), one.OID, one.TID), heal.Postponed)
-	check(t, os.Remove(a.dir.temp()))
+	testutil.Must(t, os.Remove(a.dir.temp()))
 }

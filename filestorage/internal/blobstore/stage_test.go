@@ -18,7 +18,7 @@ import (
 func TestFailedWriteFailsTheCopyOfABlob(t *testing.T) {
 	a, _ := pair(t, "good")
 	readOnly, err := os.Open(a.path())
-	check(t, err)
+	testutil.Must(t, err)
 	defer readOnly.Close()
 	if err := a.copyBlob(t.Context(), one.OID, readOnly, strings.NewReader("new"), new(sums)); err == nil {
 		t.Error("an incomplete file would be committed")
@@ -41,7 +41,7 @@ func TestBulkBlobThatALaterStoreReplacesIsNotNamed(t *testing.T) {
 	u := Upload{OID: one.OID, Deferred: true}
 	both := []*Staged{stage(t, s, u, "first"), stage(t, s, u, "last")}
 	_, err := s.Install(t.Context(), both[1], one, true)
-	check(t, err)
+	testutil.Must(t, err)
 	s.Finish(both)
 	s.Drop(t.Context(), both)
 	wantBlob(t, s, one, "last")
@@ -56,7 +56,7 @@ func TestBlobSharesNoFileThatAnotherOwnerMayChange(t *testing.T) {
 	}
 	take := func(s *replica, path string) (io.ReadCloser, error) {
 		taken, err := s.Take(t.Context(), []storage.NewBlob{{OID: 2, Path: path, Bytes: io.NewSectionReader(strings.NewReader("good"), 0, 4)}})
-		check(t, err)
+		testutil.Must(t, err)
 		return taken[0].Open(t.Context())
 	}
 	for name, open := range map[string]func(a, b *replica) (io.ReadCloser, error){
@@ -64,16 +64,16 @@ func TestBlobSharesNoFileThatAnotherOwnerMayChange(t *testing.T) {
 		"staged by another backend": func(_, b *replica) (io.ReadCloser, error) { return take(b, b.path()) },
 		"symbolic link of a client": func(a, b *replica) (io.ReadCloser, error) {
 			link := filepath.Join(t.TempDir(), "upload")
-			check(t, os.Symlink(b.path(), link))
+			testutil.Must(t, os.Symlink(b.path(), link))
 			return take(a, link)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := pair(t, "good")
 			blob, err := open(a, b)
-			check(t, err)
+			testutil.Must(t, err)
 			defer blob.Close()
-			check(t, a.Stage(t.Context(), Upload{OID: 2}, blob, func(staged *Staged) error {
+			testutil.Must(t, a.Stage(t.Context(), Upload{OID: 2}, blob, func(staged *Staged) error {
 				finish(t, a.Store, staged, Name{2, 2}, false)
 				return nil
 			}))
@@ -98,17 +98,17 @@ func TestBulkWorkSyncsWhatLiesOnAnotherFileSystem(t *testing.T) {
 	s, other := openStore(t, t.TempDir()), testutil.MemoryDir(t)
 	far, w := Name{1 << 56, 1}, &syncedFiles{names: make(map[string]os.FileInfo)}
 	link := filepath.Join(s.Dir(), "0x01")
-	check(t, os.Symlink(other, link))
+	testutil.Must(t, os.Symlink(other, link))
 	s.Hooks().SetSync(w.sync)
 	s.Hooks().SetUnwritten(0)
 	s.Hooks().SetBulk(0, func(*os.File) error { return nil })
 	for _, name := range []Name{one, far} {
 		finish(t, s, stage(t, s, Upload{OID: name.OID, Deferred: true}, "bulk"), name, true)
 	}
-	check(t, s.SyncDeferred())
+	testutil.Must(t, s.SyncDeferred())
 	here, errHere := os.Stat(s.Dir())
 	there, errThere := os.Stat(other)
-	if check(t, errors.Join(errHere, errThere)); !osfile.SameDevice(here, there) {
+	if testutil.Must(t, errors.Join(errHere, errThere)); !osfile.SameDevice(here, there) {
 		w.wantDurable(t, link, s.Path(far.OID, far.TID))
 	}
 }

@@ -17,15 +17,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // openStore opens the store of a data file in dir.
 func openStore(t testing.TB, dir string) *Store {
@@ -36,7 +30,7 @@ func openStore(t testing.TB, dir string) *Store {
 		IOError:  func(op string, err error) error { return fmt.Errorf("%s: %w", op, err) },
 		Fail:     func(reason string, err error) { t.Errorf("%s: %v", reason, err) },
 	})
-	check(t, err)
+	testutil.Must(t, err)
 	s.Hooks().SetSync(func(*os.File) error { return nil })
 	t.Cleanup(func() { closeStore(t, s) })
 	return s
@@ -46,21 +40,21 @@ func closeStore(t testing.TB, s *Store) {
 	t.Helper()
 	s.Stop()
 	s.Wait()
-	check(t, s.Close())
+	testutil.Must(t, s.Close())
 }
 
 func stage(t testing.TB, s *Store, u Upload, contents string) (staged *Staged) {
 	t.Helper()
-	check(t, s.Stage(t.Context(), u, strings.NewReader(contents), func(b *Staged) error { staged = b; return nil }))
+	testutil.Must(t, s.Stage(t.Context(), u, strings.NewReader(contents), func(b *Staged) error { staged = b; return nil }))
 	return staged
 }
 
 func finish(t testing.TB, s *Store, staged *Staged, name Name, deferred bool) {
 	t.Helper()
 	_, err := s.Install(t.Context(), staged, name, deferred)
-	check(t, err)
+	testutil.Must(t, err)
 	if !deferred {
-		check(t, s.SyncInstalled(t.Context(), []Name{name}))
+		testutil.Must(t, s.SyncInstalled(t.Context(), []Name{name}))
 	}
 	s.Finish([]*Staged{staged})
 	s.Drop(t.Context(), []*Staged{staged})
@@ -92,7 +86,7 @@ func wantBlob(t testing.TB, s *Store, name Name, want string) {
 func wantFiles(t testing.TB, dir string, want ...Name) {
 	t.Helper()
 	got, err := List(t.Context(), dir, false)
-	check(t, err)
+	testutil.Must(t, err)
 	if !slices.Equal(got.Names, want) || len(got.Temps) > 0 {
 		t.Fatalf("%s has %v and %q, want only %v", dir, got.Names, got.Temps, want)
 	}
@@ -133,7 +127,7 @@ func TestUncommittedBlobsLeaveNoFiles(t *testing.T) {
 	}
 	s.Drop(t.Context(), []*Staged{stage(t, s, Upload{OID: 2}, "dropped")})
 	_, err := s.Install(t.Context(), stage(t, s, Upload{OID: 3}, "aborted"), Name{3, 1}, false)
-	check(t, err)
+	testutil.Must(t, err)
 	s.RemoveAborted(t.Context(), []Name{{3, 1}})
 	wantFiles(t, s.Dir())
 
@@ -149,7 +143,7 @@ func TestOrphanStaysIfItMayBeTheLastCopy(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	for name, mayBeBlob := range map[Name]bool{{1, 1}: true, {2, 1}: false} {
 		commit(t, s, name, "orphan")
-		check(t, s.RemoveOrphan(name, func() (bool, error) { return mayBeBlob, nil }))
+		testutil.Must(t, s.RemoveOrphan(name, func() (bool, error) { return mayBeBlob, nil }))
 	}
 	wantFiles(t, s.Dir(), Name{1, 1})
 }
@@ -159,7 +153,7 @@ func TestTruncatedBlobSurvivesBesideTheSavedLog(t *testing.T) {
 	commit(t, s, Name{1, 1}, "stays")
 	commit(t, s, Name{1, 2}, "truncated")
 	saved := s.opts.DataFile + ".tr0"
-	check(t, s.Save(t.Context(), saved, []Name{{1, 2}}))
+	testutil.Must(t, s.Save(t.Context(), saved, []Name{{1, 2}}))
 	s.RemoveTruncated(t.Context(), []Name{{1, 2}})
 	wantFiles(t, s.Dir(), Name{1, 1})
 	wantFiles(t, saved+savedlog.BlobsSuffix, Name{1, 2})
@@ -168,11 +162,11 @@ func TestTruncatedBlobSurvivesBesideTheSavedLog(t *testing.T) {
 func TestSweepSparesNeededBlobsAndTheContentsOfLinks(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	packed, restored, link := Name{1, 1}, Name{1, 2}, Name{1, 3}
-	check(t, os.Symlink(commit(t, s, packed, "shared"), s.Path(link.OID, link.TID)))
+	testutil.Must(t, os.Symlink(commit(t, s, packed, "shared"), s.Path(link.OID, link.TID)))
 	commit(t, s, restored, "needed again")
 	sweep, err := s.BeginSweep(t.Context(), []Name{packed, restored}, true)
-	check(t, err)
-	check(t, errors.Join(sweep.Remove(packed, false), sweep.Remove(restored, true), sweep.LinkOld(link)))
+	testutil.Must(t, err)
+	testutil.Must(t, errors.Join(sweep.Remove(packed, false), sweep.Remove(restored, true), sweep.LinkOld(link)))
 	wantFiles(t, s.Dir(), restored, link)
 	wantFiles(t, s.Dir()+".old", packed, restored, link)
 	wantBlob(t, s, link, "shared")

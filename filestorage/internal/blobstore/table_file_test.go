@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func (r *replica) releasedTable() string { return filepath.Join(r.Dir(), blobdir.ReleasedSums) }
@@ -16,7 +17,7 @@ func (r *replica) releasedTable() string { return filepath.Join(r.Dir(), blobdir
 func readFile(t *testing.T, path string) []byte {
 	t.Helper()
 	b, err := os.ReadFile(path)
-	check(t, err)
+	testutil.Must(t, err)
 	return b
 }
 
@@ -32,27 +33,28 @@ func TestLinkedTableIsNeverWritten(t *testing.T) {
 	for _, name := range []string{"Data.fs" + blobdir.SumsSuffix, filepath.Join("blobs", blobdir.ReleasedSums)} {
 		live, _ := pair(t, "good")
 		dir := t.TempDir()
-		check(t, errors.Join(os.Mkdir(filepath.Join(dir, "blobs"), 0o700), os.Link(live.dir.table.path(), filepath.Join(dir, name))))
+		testutil.Must(t,
+			errors.Join(os.Mkdir(filepath.Join(dir, "blobs"), 0o700), os.Link(live.dir.table.path(), filepath.Join(dir, name))))
 		staging := openStore(t, dir)
-		check(t, staging.PruneSums(nil, t.Context().Err))
+		testutil.Must(t, staging.PruneSums(nil, t.Context().Err))
 		live.wantChecked(t)
 	}
 }
 
 func TestTableIsMadeAgainWhileItIsOpen(t *testing.T) {
 	a, _ := pair(t, "good")
-	check(t, errors.Join(os.WriteFile(a.opts.DataFile, nil, 0o600), os.Remove(a.dir.table.path())))
+	testutil.Must(t, errors.Join(os.WriteFile(a.opts.DataFile, nil, 0o600), os.Remove(a.dir.table.path())))
 	_, err := a.MaintainSums()
-	check(t, err)
+	testutil.Must(t, err)
 	a.reopen(t, func() {})
 	a.wantChecked(t)
 
-	check(t, os.Truncate(a.dir.table.path(), 0))
+	testutil.Must(t, os.Truncate(a.dir.table.path(), 0))
 	if changed, err := a.MaintainSums(); !changed || !a.LacksSums(one) {
 		t.Fatalf("the loss of the sums is not reported: %v", err)
 	}
 	_, _, err = a.Adopt(t.Context(), []Name{one}, chunkSize, true)
-	check(t, err)
+	testutil.Must(t, err)
 	a.wantChecked(t)
 }
 
@@ -74,14 +76,14 @@ func TestMoveOfTheReleasedTableSurvivesACrashAtEachStep(t *testing.T) {
 		a.reopen(t, func() {
 			own := a.dir.table.path()
 			table := readFile(t, own)
-			check(t, os.Rename(own, a.releasedTable()))
+			testutil.Must(t, os.Rename(own, a.releasedTable()))
 			switch step {
 			case 1:
-				check(t, os.WriteFile(own+tableTempSuffix, table[:100], 0o600))
+				testutil.Must(t, os.WriteFile(own+tableTempSuffix, table[:100], 0o600))
 			case 2:
-				check(t, os.WriteFile(own+tableTempSuffix, table, 0o600))
+				testutil.Must(t, os.WriteFile(own+tableTempSuffix, table, 0o600))
 			case 3:
-				check(t, os.WriteFile(own, table, 0o600))
+				testutil.Must(t, os.WriteFile(own, table, 0o600))
 			}
 		})
 		if osfile.Exists(a.releasedTable()) || osfile.Exists(a.dir.table.path()+tableTempSuffix) {
@@ -101,7 +103,7 @@ func TestFileDecidesBetweenTheReleasedTableAndOurs(t *testing.T) {
 	}
 	a.dir.table.free(onlyTheirs)
 	before := readFile(t, old.dir.table.path())
-	a.reopen(t, func() { check(t, os.Link(old.dir.table.path(), a.releasedTable())) })
+	a.reopen(t, func() { testutil.Must(t, os.Link(old.dir.table.path(), a.releasedTable())) })
 	for name, want := range map[Name]string{ours: "ours", theirs: "theirs", onlyTheirs: "theirs"} {
 		if !a.dir.table.get(name).equal(sumsOf(want)) {
 			t.Errorf("%v does not have the sums of %q", name, want)
@@ -117,10 +119,10 @@ func TestCopyOfTheTableReplacesItOnlyAfterAnFsync(t *testing.T) {
 	a, _ := pair(t, "good")
 	table := a.dir.table
 	from, err := os.Open(table.path())
-	check(t, err)
+	testutil.Must(t, err)
 	defer from.Close()
 	original, err := from.Stat()
-	check(t, err)
+	testutil.Must(t, err)
 
 	table.mu.Lock()
 	defer table.mu.Unlock()
@@ -133,7 +135,7 @@ func TestCopyOfTheTableReplacesItOnlyAfterAnFsync(t *testing.T) {
 		}
 		err := table.copyLocked(from, original.Size())
 		now, statErr := os.Stat(table.path())
-		check(t, statErr)
+		testutil.Must(t, statErr)
 		if isReplaced := !os.SameFile(original, now); !errors.Is(err, result) || isReplaced != (result == nil) {
 			t.Fatalf("the fsync returns %v: replaced %t, error %v", result, isReplaced, err)
 		}

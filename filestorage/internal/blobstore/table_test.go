@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,7 +44,7 @@ func TestTableGrowsAndReusesItsSlots(t *testing.T) {
 	const blobs = 800
 	for tid := range storage.TID(5) {
 		for i := range blobs {
-			check(t, s.dir.table.put(Name{storage.OID(i), tid + 1}, fakeSums(i%16, uint32(i))))
+			testutil.Must(t, s.dir.table.put(Name{storage.OID(i), tid + 1}, fakeSums(i%16, uint32(i))))
 		}
 		closeStore(t, s)
 		s = openStore(t, dir)
@@ -56,14 +57,14 @@ func TestTableGrowsAndReusesItsSlots(t *testing.T) {
 		}
 	}
 	b, err := os.ReadFile(s.dir.table.path())
-	if check(t, err); int64(len(b)) > levelStart(3) || len(bytes.Trim(b, "\x00")) > 0 {
+	if testutil.Must(t, err); int64(len(b)) > levelStart(3) || len(bytes.Trim(b, "\x00")) > 0 {
 		t.Errorf("the table of %d bytes is too large, or not empty", len(b))
 	}
 }
 
 func TestDamagedOrTornEntryMeansNoSums(t *testing.T) {
 	table := openStore(t, t.TempDir()).dir.table
-	check(t, table.put(one, fakeSums(9, 1)))
+	testutil.Must(t, table.put(one, fakeSums(9, 1)))
 	for part, good := range encode(one, fakeSums(9, 1)) {
 		versions := []slot{{}, encode(one, fakeSums(9, 2))[part]}
 		for i := range good {
@@ -71,7 +72,7 @@ func TestDamagedOrTornEntryMeansNoSums(t *testing.T) {
 		}
 		for _, s := range append(versions, good) {
 			_, err := table.f.Load().WriteAt(s[:], good.bucket(0))
-			if check(t, err); (table.get(one) != nil) != (s == good) {
+			if testutil.Must(t, err); (table.get(one) != nil) != (s == good) {
 				t.Fatalf("slot %x gives the sums %v", s, table.get(one))
 			}
 		}
@@ -94,7 +95,7 @@ func TestTableIsSyncedOnlyWhenANameGetsOtherContents(t *testing.T) {
 
 func TestUnusableTableStopsNoCommit(t *testing.T) {
 	a := new(replica).start(t, t.TempDir())
-	check(t, os.Mkdir(a.dir.table.path(), 0o777))
+	testutil.Must(t, os.Mkdir(a.dir.table.path(), 0o777))
 	commit(t, a.Store, one, "good")
 	wantBlob(t, a.Store, one, "good")
 }
@@ -103,8 +104,8 @@ func TestOnlyRemovedBlobsLoseTheirSums(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	truncated, byPython := Name{2, 1}, Name{3, 1}
 	commit(t, s, one, "newer than the list")
-	check(t, os.Remove(commit(t, s, byPython, "x")))
-	check(t, s.PruneSums(nil, t.Context().Err))
+	testutil.Must(t, os.Remove(commit(t, s, byPython, "x")))
+	testutil.Must(t, s.PruneSums(nil, t.Context().Err))
 	commit(t, s, truncated, "x")
 	s.RemoveTruncated(t.Context(), []Name{truncated})
 	for _, name := range []Name{one, truncated, byPython} {
@@ -121,7 +122,7 @@ func TestEveryWayToStoreABlobRecordsItsSums(t *testing.T) {
 	name, u := one, Upload{OID: one.OID}
 	done := func(way string, err error) {
 		t.Helper()
-		if check(t, errors.Join(err, s.SyncDeferred())); !s.dir.table.get(name).equal(sumsOf(good)) {
+		if testutil.Must(t, errors.Join(err, s.SyncDeferred())); !s.dir.table.get(name).equal(sumsOf(good)) {
 			t.Errorf("%s: the sums are %v", way, s.dir.table.get(name))
 		}
 		name.TID++
@@ -129,7 +130,7 @@ func TestEveryWayToStoreABlobRecordsItsSums(t *testing.T) {
 	accept := func(b *Staged) error { finish(t, s, b, name, true); return nil }
 	file := func() string {
 		path := filepath.Join(t.TempDir(), "upload")
-		check(t, os.WriteFile(path, []byte(good), 0o600))
+		testutil.Must(t, os.WriteFile(path, []byte(good), 0o600))
 		return path
 	}
 	done("stream", s.Stage(ctx, u, io.MultiReader(strings.NewReader(good[:7]), strings.NewReader(good[7:])), accept))
@@ -139,13 +140,13 @@ func TestEveryWayToStoreABlobRecordsItsSums(t *testing.T) {
 	done("move", s.StageFile(ctx, u, file(), accept))
 	for _, path := range []string{file(), ""} {
 		taken, err := s.Take(ctx, []storage.NewBlob{{OID: one.OID, Path: path, Bytes: io.NewSectionReader(strings.NewReader(good), 0, int64(len(good)))}})
-		check(t, err)
+		testutil.Must(t, err)
 		blob, err := taken[0].Open(ctx)
-		check(t, err)
+		testutil.Must(t, err)
 		done("take "+path, errors.Join(s.Stage(ctx, u, blob, accept), blob.Close()))
 	}
 	f, err := os.Open(file())
-	check(t, err)
+	testutil.Must(t, err)
 	done("share", errors.Join(s.Stage(ctx, u, &blobdir.Existing{File: f, Own: true}, accept), f.Close()))
 	_, err = s.InstallEarlier(ctx, one.TID, name, false)
 	done("undo", err)
@@ -153,7 +154,7 @@ func TestEveryWayToStoreABlobRecordsItsSums(t *testing.T) {
 	stamp, _ := s.dir.stamp(commit(t, s, name, "outvoted"))
 	sum, _ := storage.SumBlob(ctx, strings.NewReader(good))
 	repair, err := s.StageRepair(ctx, name.OID, name.TID, sum, strings.NewReader(good))
-	check(t, err)
+	testutil.Must(t, err)
 	_, err = repair.Place(ctx, stamp)
 	done("repair", err)
 }

@@ -8,13 +8,14 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // summedUpload returns a blob that arrived as the given text, and whose file now has other contents.
 func summedUpload(t *testing.T, arrived, contents string) storage.NewBlob {
 	path := filepath.Join(t.TempDir(), "upload")
-	check(t, os.WriteFile(path, []byte(contents), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte(contents), 0o600))
 	sums := new(readers.Sums)
 	sums.Add([]byte(arrived))
 	return storage.NewBlob{OID: one.OID, Path: path, Bytes: readers.WithSums(strings.NewReader(contents), sums)}
@@ -23,19 +24,19 @@ func summedUpload(t *testing.T, arrived, contents string) storage.NewBlob {
 func takeBlob(t *testing.T, s *Store, blob storage.NewBlob) *prestagedBlob {
 	t.Helper()
 	taken, err := s.Take(t.Context(), []storage.NewBlob{blob})
-	check(t, err)
+	testutil.Must(t, err)
 	return taken[0].(*prestagedBlob)
 }
 
 func stageTaken(t *testing.T, s *Store, taken storage.TakenBlob) (staged *Staged) {
 	t.Helper()
 	r, err := taken.Open(t.Context())
-	check(t, err)
-	check(t, s.Stage(t.Context(), Upload{OID: one.OID}, r, func(b *Staged) error {
+	testutil.Must(t, err)
+	testutil.Must(t, s.Stage(t.Context(), Upload{OID: one.OID}, r, func(b *Staged) error {
 		staged = b
 		return nil
 	}))
-	check(t, r.Close())
+	testutil.Must(t, r.Close())
 	return staged
 }
 
@@ -82,7 +83,7 @@ func TestTakenBlobStaysUntilItsLastUserIsDone(t *testing.T) {
 	taken.Release()
 	s.Drop(t.Context(), []*Staged{dropped})
 	_, err := s.Install(t.Context(), aborted, one, false)
-	check(t, err)
+	testutil.Must(t, err)
 	s.RemoveAborted(t.Context(), []Name{one})
 	s.Drop(t.Context(), []*Staged{aborted})
 	finish(t, s, committed, one, false)
@@ -94,7 +95,7 @@ func TestTakenBlobStaysUntilItsLastUserIsDone(t *testing.T) {
 func TestTakenBlobThatACleanupHasRemovedDoesNotOpen(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	taken := takeBlob(t, s, summedUpload(t, "good", "good"))
-	check(t, os.RemoveAll(s.dir.temp()))
+	testutil.Must(t, os.RemoveAll(s.dir.temp()))
 	if _, err := taken.Open(t.Context()); err == nil {
 		t.Error("the blob has opened")
 	}
@@ -106,10 +107,10 @@ func TestTakenBlobGetsItsNameWhereItCannotBeLinked(t *testing.T) {
 			s, blob := openStore(t, t.TempDir()), summedUpload(t, "good", "good")
 			taken := takeBlob(t, s, blob)
 			staged := stageTaken(t, s, taken)
-			check(t, os.WriteFile(s.Path(one.OID, one.TID), []byte("orphan"), 0o400))
+			testutil.Must(t, os.WriteFile(s.Path(one.OID, one.TID), []byte("orphan"), 0o400))
 			if copied { // Store.link rejects a symbolic link
-				check(t, os.Remove(taken.path))
-				check(t, os.Symlink(blob.Path, taken.path))
+				testutil.Must(t, os.Remove(taken.path))
+				testutil.Must(t, os.Symlink(blob.Path, taken.path))
 			}
 			finish(t, s, staged, one, false)
 			wantBlob(t, s, one, "good")

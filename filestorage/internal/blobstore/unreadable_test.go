@@ -12,12 +12,13 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // failReads makes the reads of the present file of blob one fail with err if they include one of the offsets.
 func (r *replica) failReads(t *testing.T, err error, offsets ...int64) {
 	bad, failure := os.Stat(r.path())
-	check(t, failure)
+	testutil.Must(t, failure)
 	r.Hooks().SetReadAt(func(f *os.File, b []byte, off int64) (int, error) {
 		hit := slices.ContainsFunc(offsets, func(at int64) bool { return off <= at && at < off+int64(len(b)) })
 		if info, _ := f.Stat(); hit && os.SameFile(info, bad) {
@@ -40,10 +41,12 @@ func (r *replica) wantConfined(t *testing.T, err error, outcome heal.Outcome) he
 
 func TestUnreadableFileIsOneFault(t *testing.T) {
 	loop := func(t *testing.T, path string) {
-		check(t, errors.Join(os.RemoveAll(path), os.Symlink(filepath.Base(path), path)))
+		testutil.Must(t, errors.Join(os.RemoveAll(path), os.Symlink(filepath.Base(path), path)))
 	}
 	for name, spoil := range map[string]func(*testing.T, *replica){
-		"directory":   func(t *testing.T, a *replica) { check(t, errors.Join(os.Remove(a.path()), os.Mkdir(a.path(), 0o700))) },
+		"directory": func(t *testing.T, a *replica) {
+			testutil.Must(t, errors.Join(os.Remove(a.path()), os.Mkdir(a.path(), 0o700)))
+		},
 		"link":        func(t *testing.T, a *replica) { loop(t, a.path()) },
 		"folder":      func(t *testing.T, a *replica) { loop(t, filepath.Dir(a.path())) },
 		"denied read": func(t *testing.T, a *replica) { a.failReads(t, syscall.EPERM, 0) },
@@ -107,7 +110,7 @@ func TestReportingChangesNothing(t *testing.T) {
 		a, b := pair(t, "good")
 		b.asked = func() { t.Error("a source was read") }
 		want := a.dir.table.get(one).with(c.flags)
-		check(t, a.dir.table.put(one, want))
+		testutil.Must(t, a.dir.table.put(one, want))
 		overwrite(t, a.path(), c.contents)
 		if got, err := read(reporting(t), a.Store, one); !c.passes {
 			a.wantConfined(t, err, heal.Reported)

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -109,9 +110,8 @@ func (*checkedLog) Report(heal.Fault)                        {}
 func (*checkedLog) TIDAt(context.Context, int64) storage.TID { return 0 }
 
 func (l *checkedLog) must(err error) {
-	if l.t.Helper(); err != nil {
-		l.t.Fatal(err)
-	}
+	l.t.Helper()
+	testutil.Must(l.t, err)
 }
 
 func (l *checkedLog) damage(off int64, text string) {

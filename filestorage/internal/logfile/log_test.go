@@ -18,21 +18,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func open(t *testing.T, contents string, wrap func(vfs.File) vfs.File) (*logfile.Log, *logfile.File) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	must(t, os.WriteFile(path, []byte(contents), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte(contents), 0o600))
 	l := logfile.New(path, false, func() time.Duration { return time.Minute })
-	must(t, l.Lock(path))
+	testutil.Must(t, l.Lock(path))
 	f, _, err := l.Open(logfile.OpenOptions{Wrap: wrap})
-	must(t, err)
-	t.Cleanup(func() { l.Wait(); must(t, l.Close()) })
+	testutil.Must(t, err)
+	t.Cleanup(func() { l.Wait(); testutil.Must(t, l.Close()) })
 	return l, f
 }
 
@@ -62,7 +55,7 @@ func TestReplacementHasItsPatchesAndSums(t *testing.T) {
 		writes := &writeCounter{FS: l.FS}
 		l.FS = writes
 		next, err := l.NewReplacement(t.Context, false, false)
-		must(t, err)
+		testutil.Must(t, err)
 		defer next.Close()
 		source := rand.NewChaCha8([32]byte{})
 		var want []byte
@@ -78,14 +71,14 @@ func TestReplacementHasItsPatchesAndSums(t *testing.T) {
 			}
 			next.Patch(int64(len(want)), b[:header])
 			if want = append(want, b...); len(b) > 600<<10 {
-				must(t, next.Flush(false))
+				testutil.Must(t, next.Flush(false))
 			}
 		}
-		must(t, next.Flush(false))
+		testutil.Must(t, next.Flush(false))
 		f, err := next.Install()
-		must(t, err)
+		testutil.Must(t, err)
 		got, err := os.ReadFile(l.RealPath())
-		must(t, err)
+		testutil.Must(t, err)
 		if c := f.Coverage(); !bytes.Equal(got, want) || len(f.Failing(got, 0)) > 0 || c.Covered != c.Bytes {
 			t.Errorf("transactions of up to %d bytes: wrong contents or block sums; coverage %+v", longest, c)
 		}
@@ -99,15 +92,15 @@ func TestReaderFinishesOnAReplacedFile(t *testing.T) {
 	l, old := open(t, "old", nil)
 	old.Pin()
 	next, err := l.NewReplacement(t.Context, false, false)
-	must(t, err)
+	testutil.Must(t, err)
 	next.Append([]byte("now"))
-	must(t, next.Flush(false))
+	testutil.Must(t, next.Flush(false))
 	next.Patch(1, []byte("e"))
-	must(t, next.Flush(false))
+	testutil.Must(t, next.Flush(false))
 	_, err = next.Install()
-	must(t, err)
+	testutil.Must(t, err)
 	next.Close()
-	must(t, old.Retire())
+	testutil.Must(t, old.Retire())
 
 	b := make([]byte, 3)
 	if _, err := old.ReadAt(b, 0); string(b) != "old" {

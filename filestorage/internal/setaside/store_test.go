@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // backend is the directory of a storage.
@@ -23,9 +24,8 @@ func (b backend) open() *setaside.Store {
 }
 
 func (b backend) must(errs ...error) {
-	if b.Helper(); errors.Join(errs...) != nil {
-		b.Fatal(errors.Join(errs...))
-	}
+	b.Helper()
+	testutil.Must(b, errs...)
 }
 
 // sparse creates a file that takes no space.

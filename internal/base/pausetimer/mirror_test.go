@@ -18,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -39,29 +40,22 @@ func TestPausedProcessKeepsItsBackends(t *testing.T) {
 	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=3m")
 	child.Env, child.Stderr = append(os.Environ(), childEnv+"=1"), os.Stderr
 	resumed, err := child.StdinPipe()
-	must(t, err)
+	testutil.Must(t, err)
 	pipe, err := child.StdoutPipe()
-	must(t, err)
-	must(t, child.Start())
+	testutil.Must(t, err)
+	testutil.Must(t, child.Start())
 	out := bufio.NewReader(pipe)
 	first, _ := out.ReadString('\n')
 	if first == "waiting\n" {
-		must(t, child.Process.Signal(syscall.SIGSTOP))
+		testutil.Must(t, child.Process.Signal(syscall.SIGSTOP))
 		<-time.After(timeout + timeout/8) // the pause itself
-		must(t, child.Process.Signal(syscall.SIGCONT))
+		testutil.Must(t, child.Process.Signal(syscall.SIGCONT))
 		<-time.After(200 * time.Millisecond) // overdue timers get to fire before the answers
 	}
 	resumed.Close()
 	rest, _ := io.ReadAll(out)
 	if err := child.Wait(); err != nil {
 		t.Errorf("%v\n%s%s", err, first, rest)
-	}
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -110,9 +104,9 @@ func startMirror(t *testing.T, remote bool) (*raidstorage.Mirror, []*storagetest
 		open := func(context.Context) (raidstorage.Storage, error) { return disk, nil }
 		if remote {
 			server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": disk}, Logger: quiet})
-			must(t, err)
+			testutil.Must(t, err)
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
-			must(t, err)
+			testutil.Must(t, err)
 			var serving sync.WaitGroup
 			serving.Go(func() { _ = server.Serve(listener) })
 			t.Cleanup(func() { server.Close(); serving.Wait() })
@@ -123,9 +117,9 @@ func startMirror(t *testing.T, remote bool) (*raidstorage.Mirror, []*storagetest
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: open})
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { m.Close() })
 	_, err = mirrorfixture.Commit(m, 1, "before the pause")
-	must(t, err)
+	testutil.Must(t, err)
 	return m, disks
 }

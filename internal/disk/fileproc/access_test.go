@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // otherGroup returns a group that this user can give to a file, if possible not the default one.
@@ -34,7 +35,7 @@ func otherGroup() int {
 func wantAccess(t *testing.T, path string, perm fs.FileMode, group int) {
 	t.Helper()
 	info, err := os.Stat(path)
-	check(t, err)
+	testutil.Must(t, err)
 	if got := int(info.Sys().(*syscall.Stat_t).Gid); info.Mode().Perm() != perm || got != group {
 		t.Errorf("%s has mode %v and group %d, want %v and %d", path, info.Mode(), got, perm, group)
 	}
@@ -49,11 +50,11 @@ func TestNewFilesOfAnArchiveFollowItsHeaderUnderAnyUmask(t *testing.T) {
 			store, header := newStore(p, root), filepath.Join(root, "archive.json")
 			_, err := archive.Init(t.Context(), store, archive.Options{})
 			info, statErr := os.Stat(root)
-			check(t, err, statErr)
+			testutil.Must(t, err, statErr)
 			group := int(info.Sys().(*syscall.Stat_t).Gid)
 			put := func(top string, filePerm, dirPerm fs.FileMode) {
 				t.Helper()
-				check(t, store.Put(t.Context(), top+"/dir/file", strings.NewReader("x"), 1))
+				testutil.Must(t, store.Put(t.Context(), top+"/dir/file", strings.NewReader("x"), 1))
 				wantAccess(t, filepath.Join(root, top), dirPerm, group)
 				wantAccess(t, filepath.Join(root, top, "dir"), dirPerm, group)
 				wantAccess(t, filepath.Join(root, top, "dir/file"), filePerm, group)
@@ -64,14 +65,14 @@ func TestNewFilesOfAnArchiveFollowItsHeaderUnderAnyUmask(t *testing.T) {
 			group = otherGroup()
 			copies, _ := filepath.Glob(filepath.Join(root, "header/*"))
 			for _, file := range append(copies, header) {
-				check(t, os.Chown(file, -1, group), os.Chmod(file, 0o640))
+				testutil.Must(t, os.Chown(file, -1, group), os.Chmod(file, 0o640))
 			}
-			check(t, os.Remove(filepath.Join(root, ".tmp"))) // as in a copy of the archive
+			testutil.Must(t, os.Remove(filepath.Join(root, ".tmp"))) // as in a copy of the archive
 			put("shared", 0o640, 0o750)
 			wantAccess(t, filepath.Join(root, ".tmp"), 0o750, group)
-			check(t, os.Chmod(header, 0o555))
+			testutil.Must(t, os.Chmod(header, 0o555))
 			put("write-protected", 0o644, 0o755)
-			check(t, os.Remove(header))
+			testutil.Must(t, os.Remove(header))
 			put("lost", 0o640, 0o750)
 		}
 	}
@@ -94,7 +95,7 @@ func TestArchiveStaysPrivateOnAMountThatShowsOtherModes(t *testing.T) {
 	const shown = 0o777
 	root := t.TempDir()
 	_, err := archive.Init(t.Context(), archive.Dir(root), archive.Options{})
-	check(t, err, os.Chmod(filepath.Join(root, "archive.json"), shown), os.Remove(filepath.Join(root, ".tmp")))
+	testutil.Must(t, err, os.Chmod(filepath.Join(root, "archive.json"), shown), os.Remove(filepath.Join(root, ".tmp")))
 	var actual fs.FileMode // while the file has the shown mode
 	store := observedStore(t, root, func(call, file string) error {
 		if actual != 0 {
@@ -109,10 +110,10 @@ func TestArchiveStaysPrivateOnAMountThatShowsOtherModes(t *testing.T) {
 		actual = info.Mode()
 		return os.Chmod(file, shown)
 	})
-	check(t, putText(t, store, "log/file", "x"))
+	testutil.Must(t, putText(t, store, "log/file", "x"))
 	for name, want := range map[string]fs.FileMode{".tmp": 0o700, "log": 0o700, "log/file": 0o600} {
 		info, err := os.Stat(filepath.Join(root, name))
-		check(t, err)
+		testutil.Must(t, err)
 		if got := info.Mode().Perm(); got != want {
 			t.Errorf("%s has mode %v, want %v", name, got, want)
 		}
@@ -128,7 +129,7 @@ func TestUploadSetsNoModeOfAnOpenFile(t *testing.T) {
 		}
 		return nil
 	})
-	check(t, putText(t, store, "archive.json", "{}"))
+	testutil.Must(t, putText(t, store, "archive.json", "{}"))
 	if want := []string{"close", "set access"}; !slices.Equal(calls, want) {
 		t.Errorf("got the calls %q, want %q", calls, want)
 	}
@@ -156,14 +157,14 @@ func TestArchiverWarnsOnceIfTheGroupOfTheHeaderCannotReadNewFiles(t *testing.T) 
 		root := t.TempDir()
 		header := filepath.Join(root, "archive.json")
 		_, err := archive.Init(t.Context(), archive.Dir(root), archive.Options{})
-		check(t, err, os.Chown(header, -1, shared), os.Chmod(header, tt.header))
+		testutil.Must(t, err, os.Chown(header, -1, shared), os.Chmod(header, tt.header))
 		store := observedStore(t, root, func(_, file string) error { // like a file system that ignores chown and chmod
 			return errors.Join(os.Chown(file, -1, tt.group), os.Chmod(file, tt.file))
 		})
 		_, err = archive.NewArchiver(store, archive.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		check(t, err)
+		testutil.Must(t, err)
 		for _, key := range []string{"a", "b"} {
-			check(t, putText(t, store, key, "x"))
+			testutil.Must(t, putText(t, store, key, "x"))
 		}
 		if got := log.String(); strings.Count(got, "\n") != tt.warnings || strings.Count(got, "hint=") != tt.warnings {
 			t.Errorf("%s: want %d warnings with a hint, got %q", tt.name, tt.warnings, got)
@@ -173,10 +174,10 @@ func TestArchiverWarnsOnceIfTheGroupOfTheHeaderCannotReadNewFiles(t *testing.T) 
 
 func TestSetAccessFollowsNoLink(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
-	check(t, os.WriteFile(file, nil, 0o600), os.Symlink(file, file+".link"))
+	testutil.Must(t, os.WriteFile(file, nil, 0o600), os.Symlink(file, file+".link"))
 	p := newProcess(t)
 	info, err := p.Stat(file)
-	check(t, err)
+	testutil.Must(t, err)
 	if p.SetAccess(file+".link", info.Owner, 0o644) == nil {
 		t.Error("the link was accepted")
 	}

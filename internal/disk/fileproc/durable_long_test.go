@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestNewArchiveIsDurableWithAndWithoutTheProcess(t *testing.T) {
@@ -16,7 +17,7 @@ func TestNewArchiveIsDurableWithAndWithoutTheProcess(t *testing.T) {
 			parent := t.TempDir()
 			disk.Watch(parent)
 			_, err := archive.Init(t.Context(), open(filepath.Join(parent, "archive")), archive.Options{})
-			check(t, err)
+			testutil.Must(t, err)
 			disk.WantDurable()
 		}
 	})

@@ -40,13 +40,6 @@ func newStore(p *fileproc.Process, dir string) archive.Store {
 	return store
 }
 
-func check(t testing.TB, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestDirKeepsTheStoreContract(t *testing.T) {
 	p := newProcess(t)
 	archivetest.Run(t, true, func(t *testing.T) archive.Store { return newStore(p, t.TempDir()) })
@@ -56,11 +49,11 @@ func TestLongListingHasTheSizeOfEachObject(t *testing.T) {
 	const objects = 300
 	dir := t.TempDir()
 	for size := range objects {
-		check(t, os.WriteFile(filepath.Join(dir, fmt.Sprint(size)), make([]byte, size), 0o600))
+		testutil.Must(t, os.WriteFile(filepath.Join(dir, fmt.Sprint(size)), make([]byte, size), 0o600))
 	}
 	listed := 0
 	for o, err := range newStore(newProcess(t), dir).List(t.Context(), "") {
-		check(t, err, os.RemoveAll(filepath.Join(dir, "250"))) // in the middle of a later batch
+		testutil.Must(t, err, os.RemoveAll(filepath.Join(dir, "250"))) // in the middle of a later batch
 		if listed++; o.Key != fmt.Sprint(o.Size) {
 			t.Errorf("object %s has %d bytes", o.Key, o.Size)
 		}
@@ -73,9 +66,9 @@ func TestLongListingHasTheSizeOfEachObject(t *testing.T) {
 // An archive would take a short or missing file for damage.
 func TestExitIsNotTheEndOfAFile(t *testing.T) {
 	p, pipe := newProcess(t), filepath.Join(t.TempDir(), "pipe")
-	check(t, syscall.Mkfifo(pipe, 0o600))
+	testutil.Must(t, syscall.Mkfifo(pipe, 0o600))
 	f, err := p.OpenFile(pipe, os.O_RDWR, 0)
-	check(t, err)
+	testutil.Must(t, err)
 	read := make(chan error)
 	go func() {
 		_, err := io.ReadAll(f) // blocks
@@ -97,7 +90,7 @@ func TestCallsWorkIfNoProcessCanBeStarted(t *testing.T) {
 	warnings := 0
 	p := fileproc.New(func(error) { warnings++ })
 	defer p.Close()
-	check(t, newStore(p, t.TempDir()).Put(t.Context(), "key", strings.NewReader("x"), 1))
+	testutil.Must(t, newStore(p, t.TempDir()).Put(t.Context(), "key", strings.NewReader("x"), 1))
 	if warnings != 1 {
 		t.Errorf("%d warnings, want 1", warnings)
 	}
@@ -110,11 +103,11 @@ func BenchmarkPutAndGet(b *testing.B) {
 				store, data := newStore(p, b.TempDir()), make([]byte, size)
 				b.SetBytes(size)
 				for b.Loop() {
-					check(b, store.Put(b.Context(), "a/b", bytes.NewReader(data), size))
+					testutil.Must(b, store.Put(b.Context(), "a/b", bytes.NewReader(data), size))
 					body, err := store.Get(b.Context(), "a/b")
-					check(b, err)
+					testutil.Must(b, err)
 					_, err = io.ReadFull(body, data)
-					check(b, err, body.Close(), store.Delete(b.Context(), "a/b"))
+					testutil.Must(b, err, body.Close(), store.Delete(b.Context(), "a/b"))
 				}
 			})
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestDeletedFilesAreSavedFromAFullDisk(t *testing.T) {
@@ -30,7 +31,7 @@ func TestDeletedFilesAreSavedFromAFullDisk(t *testing.T) {
 			for _, start := range starts {
 				start(nil)
 			}
-			check(t, g.Wait())
+			testutil.Must(t, g.Wait())
 			for path, data := range want {
 				wantFile(t, path, data)
 			}

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
@@ -59,18 +60,18 @@ func TestSavedFileIsPrivateOutsideItsDirectory(t *testing.T) {
 	} {
 		site := t.TempDir()
 		path := filepath.Join(site, "var/Data.fs")
-		check(t, os.Mkdir(filepath.Dir(path), 0o700), os.WriteFile(path, make([]byte, 1000), 0o644))
+		testutil.Must(t, os.Mkdir(filepath.Dir(path), 0o700), os.WriteFile(path, make([]byte, 1000), 0o644))
 		file, err := os.Open(path)
-		check(t, err)
+		testutil.Must(t, err)
 		var g Group
 		f := g.NewFile()
 		f.space = func(string) (int64, int64, error) { return 1 << 30, 1 << 30, nil }
 		f.Offer(Source{Path: path, Log: slog.New(slog.DiscardHandler), Deleted: func() (*os.File, func()) { return file, func() {} }}, "")
-		check(t, c.remove(filepath.Dir(path)))
+		testutil.Must(t, c.remove(filepath.Dir(path)))
 		f.Save()
-		check(t, g.Wait(), file.Close())
+		testutil.Must(t, g.Wait(), file.Close())
 		info, err := os.Stat(filepath.Join(site, c.saved))
-		check(t, err)
+		testutil.Must(t, err)
 		if got := info.Mode().Perm(); got != c.want {
 			t.Errorf("%s: the saved file has mode %v, want %v", name, got, c.want)
 		}
@@ -85,10 +86,10 @@ func TestSavingLeavesTheFileIntactForAnotherReader(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				path, data := filepath.Join(t.TempDir(), "Data.fs"), bytes.Repeat([]byte{1}, size)
 				file, err := os.Create(path)
-				check(t, err, os.WriteFile(path, data, 0o600))
+				testutil.Must(t, err, os.WriteFile(path, data, 0o600))
 				defer file.Close()
 				backup, err := os.Open(path)
-				check(t, err, os.Remove(path))
+				testutil.Must(t, err, os.Remove(path))
 				var g Group
 				f := g.NewFile()
 				f.space = func(string) (int64, int64, error) { return free, 1 << 30, nil }
@@ -105,7 +106,7 @@ func TestSavingLeavesTheFileIntactForAnotherReader(t *testing.T) {
 				if read, err := io.ReadAll(backup); !bytes.Equal(read, data) {
 					t.Errorf("the reader has got other data: %v", err)
 				}
-				check(t, backup.Close(), g.Wait())
+				testutil.Must(t, backup.Close(), g.Wait())
 				wantFile(t, path+".tr0", data)
 			})
 		})
@@ -117,7 +118,7 @@ func TestSavingLeavesTheSpaceThatAnotherMoveHasFreed(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "Data.fs"), []byte("transactions")
 	f := deletedOnSmallDisk(t, path, data)
 	f.SaveOnClose()
-	check(t, f.group.Wait())
+	testutil.Must(t, f.group.Wait())
 	wantFile(t, path+".tr0", data)
 	if note, err := os.ReadFile(path + ".tr0" + savedlog.NoteSuffix); err != nil || len(note) > 0 {
 		t.Errorf("the note %q takes a block that the original has not freed: %v", note, err)
@@ -128,14 +129,14 @@ func TestOpenFileIsSavedOnASmallDisk(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "Data.fs"), []byte("transactions")
 	f := deletedOnSmallDisk(t, path, data)
 	f.Save()
-	check(t, f.group.Wait())
+	testutil.Must(t, f.group.Wait())
 	wantFile(t, path+".tr0", data)
 }
 
 // deletedOnSmallDisk creates a deleted file on a disk whose free space is one chunk, and more than a twentieth.
 func deletedOnSmallDisk(t *testing.T, path string, data []byte) *File {
 	file, err := os.Create(path)
-	check(t, err, os.WriteFile(path, data, 0o600), os.Remove(path))
+	testutil.Must(t, err, os.WriteFile(path, data, 0o600), os.Remove(path))
 	t.Cleanup(func() { file.Close() })
 	f := new(Group).NewFile()
 	f.space = func(string) (int64, int64, error) { return chunkBytes, 6 * chunkBytes, nil }
@@ -151,12 +152,12 @@ func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
 		var g Group
 		var reported atomic.Bool
 		data, start := deleted(t, &g, filepath.Join(dir, "Data.fs"), "", 100)
-		check(t, os.Remove(dir), os.WriteFile(dir, nil, 0o600)) // nothing can be created there
+		testutil.Must(t, os.Remove(dir), os.WriteFile(dir, nil, 0o600)) // nothing can be created there
 		start(func(err error) { reported.Store(err != nil) })
 		if _, unsaved := errors.AsType[*UnsavedError](g.Wait()); !unsaved || !reported.Load() {
 			t.Error("the failure is not reported")
 		}
-		check(t, os.Remove(dir), g.Wait())
+		testutil.Must(t, os.Remove(dir), g.Wait())
 		if wantFile(t, dir+"-Data.fs.tr0", data); reported.Load() {
 			t.Error("the failure is still reported")
 		}
@@ -167,9 +168,9 @@ func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
 func deleted(t *testing.T, g *Group, path, spare string, size int) (data []byte, start func(report func(error))) {
 	data = make([]byte, size)
 	rand.Read(data)
-	check(t, os.MkdirAll(filepath.Dir(path), 0o700))
+	testutil.Must(t, os.MkdirAll(filepath.Dir(path), 0o700))
 	file, err := os.Create(path)
-	check(t, err, os.WriteFile(path, data, 0o600), file.Sync(), os.Remove(path))
+	testutil.Must(t, err, os.WriteFile(path, data, 0o600), file.Sync(), os.Remove(path))
 	f := g.NewFile()
 	closed, calls := make(chan struct{}), 0
 	close(closed)
@@ -193,12 +194,5 @@ func wantFile(t *testing.T, path string, data []byte) {
 	}
 	if note, err := savedlog.ReadNote(path); !note.Deleted {
 		t.Errorf("the note of %s is %+v: %v", path, note, err)
-	}
-}
-
-func check(t *testing.T, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
 	}
 }

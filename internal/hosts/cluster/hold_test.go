@@ -4,7 +4,6 @@ package cluster_test
 
 import (
 	"context"
-	"errors"
 	"net"
 	"os"
 	"strings"
@@ -34,9 +33,7 @@ type heldSite struct {
 
 func (s *heldSite) must(errs ...error) {
 	s.t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		s.t.Fatal(err)
-	}
+	testutil.Must(s.t, errs...)
 }
 
 // run starts the host of b and the mirror, calls use, and stops both.

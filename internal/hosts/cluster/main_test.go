@@ -5,8 +5,8 @@ package cluster_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // With the tag long, watchdog_test.go has a TestMain that also runs watchdogs and their servers.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }

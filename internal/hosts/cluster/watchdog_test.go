@@ -12,9 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // watchdogRoleEnv makes the test binary run as a watched server or as its watchdog.
@@ -27,7 +26,7 @@ func TestMain(m *testing.M) {
 		os.Exit(runRole(role))
 	}
 	_ = flag.Set("test.parallel", "8") // the watchdog tests only wait; the command line overrides this
-	goleak.VerifyTestMain(m)
+	testutil.RunWithLeakCheck(m)
 }
 
 // runRole is the main function of such a process. A server prints a line for each heartbeat, and

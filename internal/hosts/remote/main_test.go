@@ -4,10 +4,10 @@ import (
 	"flag"
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "6") // many tests only wait; the command line overrides this
-	goleak.VerifyTestMain(m)
+	testutil.RunWithLeakCheck(m)
 }

@@ -3,7 +3,7 @@ package allocate_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -56,9 +57,7 @@ type machine struct {
 
 func (m *machine) ok(err error) {
 	m.T.Helper()
-	if err != nil {
-		m.T.Fatal(err)
-	}
+	testutil.Must(m.T, err)
 }
 
 // withMachine runs a test with a stopped machine that has archived a commit.

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -97,8 +98,8 @@ func TestArchiveStaysAnOutsiderBelowACodec(t *testing.T) {
 		return memstorage.New("file"), nil
 	}}
 	s, err := raidstorage.WithCodec(b, xor(1)).Open(openargs.WithPeers(t.Context(), onlyArchive{archive: memstorage.New("backup")}))
-	must(t, err)
-	must(t, s.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, s.Close())
 	if !reflect.DeepEqual(outsiders, []bool{true, true}) {
 		t.Errorf("the encoded and the plain source are outsiders: %v", outsiders)
 	}

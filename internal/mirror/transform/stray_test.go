@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -31,17 +32,17 @@ func touchedMirror(t *testing.T, backends, codecs int) (cfg raidstorage.Config, 
 	}
 	m := start(t, cfg)
 	storagetest.Commit(t, m, map[storage.OID]string{1: "one", 2: "two"})
-	must(t, m.Close())
+	testutil.Must(t, m.Close())
 	file := open(t, fileIn(dirs[0]))
 	storagetest.Commit(t, file, map[storage.OID]string{2: "stray"})
-	must(t, file.Close())
+	testutil.Must(t, file.Close())
 	return cfg, dirs
 }
 
 func start(t *testing.T, cfg raidstorage.Config) *raidstorage.Mirror {
 	t.Helper()
 	m, err := raidstorage.Open(t.Context(), cfg)
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { _ = m.Close() })
 	return m
 }
@@ -56,10 +57,10 @@ func TestBackendThatWasWrittenWithoutItsCodecStaysOut(t *testing.T) {
 		storagetest.Commit(t, m, map[storage.OID]string{3: "later"})
 		wantError(t, m.Recover(t.Context(), touched), "move this backend's files away")
 
-		must(t, os.Rename(dirs[0], filepath.Join(t.TempDir(), "aside")))
-		must(t, os.Mkdir(dirs[0], 0o700))
-		must(t, m.Recover(t.Context(), touched))
-		must(t, m.Disable(t.Context(), cfg.Backends[1].Name, "to read from the other"))
+		testutil.Must(t, os.Rename(dirs[0], filepath.Join(t.TempDir(), "aside")))
+		testutil.Must(t, os.Mkdir(dirs[0], 0o700))
+		testutil.Must(t, m.Recover(t.Context(), touched))
+		testutil.Must(t, m.Disable(t.Context(), cfg.Backends[1].Name, "to read from the other"))
 		wantRecord(t, m, 2, "two")
 	}
 }
@@ -76,7 +77,7 @@ func TestOnlyBackendStartsAfterAWriteWithoutItsCodec(t *testing.T) {
 func TestWriteWithoutTheCodecNeedsForceToReplaceAnAbsentBackend(t *testing.T) {
 	t.Parallel()
 	cfg, dirs := touchedMirror(t, 2, 1)
-	must(t, os.RemoveAll(dirs[1]))
+	testutil.Must(t, os.RemoveAll(dirs[1]))
 	cfg.Timeouts.Open = time.Second
 	_, err := raidstorage.Open(t.Context(), cfg)
 	wantError(t, err, "name it in Config.Force")
@@ -104,7 +105,7 @@ func TestWrongKeyHasItsOwnHint(t *testing.T) {
 	cfg := raidstorage.Config{StateDir: t.TempDir(), Backends: []storage.Backend{raidstorage.WithCodec(fileIn(dir), xor(1))}}
 	m := start(t, cfg)
 	storagetest.Commit(t, m, map[storage.OID]string{1: "one"})
-	must(t, m.Close())
+	testutil.Must(t, m.Close())
 	cfg.Backends[0] = raidstorage.WithCodec(fileIn(dir), xor(2))
 	for _, cfg.StateDir = range []string{cfg.StateDir, t.TempDir()} {
 		_, err := raidstorage.Open(t.Context(), cfg)
@@ -125,9 +126,9 @@ func TestOutageBesideABackendThatStaysOutIsNoWrongKey(t *testing.T) {
 	}
 	m := start(t, cfg)
 	storagetest.Commit(t, m, map[storage.OID]string{2: "two"})
-	must(t, m.Close())
+	testutil.Must(t, m.Close())
 	cfg.Backends[0] = raidstorage.WithCodec(fileIn(dirs[0]), xor(2))
-	must(t, start(t, cfg).Close())
+	testutil.Must(t, start(t, cfg).Close())
 
 	working := cfg.Backends[1].Open
 	cfg.Backends[1].Open = func(ctx context.Context) (storage.Storage, error) {
@@ -158,7 +159,7 @@ func TestPackWithGarbageCollectionIsNotAppliedToHalfAMirror(t *testing.T) {
 	storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("root"), 1: storagetest.Pickled("garbage")})
 	tid := storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("later")})
 	wantError(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}), "pack without GC")
-	must(t, m.Disable(t.Context(), m.Status().Backends[1].Name, "to read from the file"))
+	testutil.Must(t, m.Disable(t.Context(), m.Status().Backends[1].Name, "to read from the file"))
 	wantRecord(t, m, 1, storagetest.Pickled("garbage"))
 }
 
@@ -170,12 +171,12 @@ func TestPackWithGarbageCollectionIsRefusedForABackendThatIsNotInSync(t *testing
 		m := openMirror(t, &raidstorage.MemoryRegister{}, fileIn(t.TempDir()), server)
 		name := m.Status().Backends[1].Name
 		if role == storage.RoleAsync {
-			must(t, m.Demote(t.Context(), name))
+			testutil.Must(t, m.Demote(t.Context(), name))
 		} else {
-			must(t, m.Disable(t.Context(), name, "maintenance"))
+			testutil.Must(t, m.Disable(t.Context(), name, "maintenance"))
 		}
 		tid := storagetest.Commit(t, m, map[storage.OID]string{0: storagetest.Pickled("root"), 1: storagetest.Pickled("garbage")})
 		wantError(t, m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true}), "pack without GC")
-		must(t, m.Pack(t.Context(), storage.PackOptions{Through: tid}))
+		testutil.Must(t, m.Pack(t.Context(), storage.PackOptions{Through: tid}))
 	}
 }

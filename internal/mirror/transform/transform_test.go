@@ -19,6 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -61,7 +62,7 @@ func fileIn(dir string) storage.Backend {
 func open(t testing.TB, b storage.Backend) storage.Storage {
 	t.Helper()
 	s, err := b.Open(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	return s
 }
@@ -69,16 +70,9 @@ func open(t testing.TB, b storage.Backend) storage.Storage {
 func openMirror(t *testing.T, record raidstorage.Register, backends ...storage.Backend) *raidstorage.Mirror {
 	t.Helper()
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: record, Backends: backends, WriteQuorum: 1, StartQuorum: 1})
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { _ = m.Close() })
 	return m
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func wantRecord(t *testing.T, s storage.Storage, oid storage.OID, want string) {
@@ -98,7 +92,7 @@ func wantError(t *testing.T, err error, text string) {
 func readFile(t *testing.T, path string) []byte {
 	t.Helper()
 	contents, err := os.ReadFile(path)
-	must(t, err)
+	testutil.Must(t, err)
 	return contents
 }
 
@@ -186,7 +180,7 @@ func TestCodecSharesNoMemoryWithCallers(t *testing.T) {
 	record := append(make([]byte, 0, 100), "record"...)
 	storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(t.Context(), 1, 0, record) })
 	rev, err := storage.Load(t.Context(), s, 1)
-	must(t, err)
+	testutil.Must(t, err)
 	for _, data := range seen {
 		clear(data)
 	}
@@ -218,7 +212,7 @@ func TestMismatchedBackendIsNeitherUsedNorOverwritten(t *testing.T) {
 			record, a, b := new(raidstorage.MemoryRegister), t.TempDir(), t.TempDir()
 			m := openMirror(t, record, fileWith(a, c.written), fileWith(b, c.written))
 			storagetest.Commit(t, m, map[storage.OID]string{1: "one"})
-			must(t, m.Close())
+			testutil.Must(t, m.Close())
 			before := readFile(t, dataFile(a))
 
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second) // less than Open would retry
@@ -239,13 +233,13 @@ func TestMismatchedBackendIsNeitherUsedNorOverwritten(t *testing.T) {
 				t.Error("the backend has joined")
 			}
 			wantRecord(t, m, 1, "one")
-			must(t, m.Close())
+			testutil.Must(t, m.Close())
 			if !bytes.Equal(readFile(t, dataFile(a)), before) {
 				t.Fatal("the file has changed")
 			}
 
 			m = openMirror(t, record, fileWith(a, c.written), fileWith(b, c.written))
-			must(t, errors.Join(m.Recover(t.Context(), filepath.Base(a)), m.Remove(t.Context(), filepath.Base(b))))
+			testutil.Must(t, errors.Join(m.Recover(t.Context(), filepath.Base(a)), m.Remove(t.Context(), filepath.Base(b))))
 			wantRecord(t, m, 1, "one")
 			wantRecord(t, m, 2, "two")
 		})
@@ -270,7 +264,7 @@ func TestMirrorRefusesABackendWithoutItsCodec(t *testing.T) {
 		m := openMirror(t, record, file(a, xor(1)), file(b, xor(1)))
 		tid := storagetest.Commit(t, m, map[storage.OID]string{1: "one", 2: "two"})
 		storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error { return txn.Delete(t.Context(), 2, tid) })
-		must(t, m.Close())
+		testutil.Must(t, m.Close())
 
 		both, force := []storage.Backend{file(a, nil), file(b, nil)}, []string{filepath.Base(a)}
 		for _, cfg := range []raidstorage.Config{
@@ -281,7 +275,7 @@ func TestMirrorRefusesABackendWithoutItsCodec(t *testing.T) {
 		} {
 			m, err := raidstorage.Open(t.Context(), cfg)
 			if err == nil {
-				must(t, m.Close())
+				testutil.Must(t, m.Close())
 			} else if refused, ok := errors.AsType[*raidstorage.StartError](err); !ok || refused.Forcible {
 				t.Errorf("the error is no refusal, or recommends Force: %v", err)
 			}
@@ -289,7 +283,7 @@ func TestMirrorRefusesABackendWithoutItsCodec(t *testing.T) {
 		}
 		m = openMirror(t, record, file(a, nil), file(b, xor(1)))
 		wantError(t, m.Recover(t.Context(), filepath.Base(a)), needsCodec)
-		must(t, m.Close())
+		testutil.Must(t, m.Close())
 		wantRecord(t, open(t, file(a, xor(1))), 1, "one")
 	}
 }
@@ -299,7 +293,7 @@ func TestMirrorAcceptsRecordsThatResembleEncodedOnes(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, fileIn(dir))
 	storagetest.Commit(t, s, map[storage.OID]string{1: ".rs1 is a name"})
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	wantRecord(t, openMirror(t, new(raidstorage.MemoryRegister), fileIn(dir)), 1, ".rs1 is a name")
 }
 
@@ -311,7 +305,7 @@ func TestMirrorBelowACodecStartsWithoutItsRecord(t *testing.T) {
 	}}, xor(1))
 	s := open(t, nested)
 	storagetest.Commit(t, s, map[storage.OID]string{1: "one"})
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	wantRecord(t, open(t, nested), 1, "one")
 }
 
@@ -320,9 +314,9 @@ func TestMirrorWhoseClientHasACodecRestartsAndRecovers(t *testing.T) {
 	record, a, b := new(raidstorage.MemoryRegister), t.TempDir(), t.TempDir()
 	m := openMirror(t, record, fileIn(a), fileIn(b))
 	storagetest.Commit(t, open(t, raidstorage.WithCodec(opening(m), xor(1))), map[storage.OID]string{1: "one"})
-	must(t, errors.Join(m.Disable(t.Context(), filepath.Base(b), "maintenance"), m.Close()))
+	testutil.Must(t, errors.Join(m.Disable(t.Context(), filepath.Base(b), "maintenance"), m.Close()))
 	m = openMirror(t, record, fileIn(a), fileIn(b))
-	must(t, m.Recover(t.Context(), filepath.Base(b)))
+	testutil.Must(t, m.Recover(t.Context(), filepath.Base(b)))
 	wantRecord(t, open(t, raidstorage.WithCodec(opening(m), xor(1))), 1, "one")
 }
 
@@ -334,11 +328,11 @@ func TestDamageAtAnEndOfTheOnlyLogCostsOneObject(t *testing.T) {
 		for oid := storage.OID(1); oid <= 3; oid++ {
 			storagetest.Commit(t, m, map[storage.OID]string{oid: "record " + oid.String()})
 		}
-		must(t, m.Close())
+		testutil.Must(t, m.Close())
 		contents := readFile(t, dataFile(dir))
 		contents[bytes.Index(contents, []byte("record "+damaged.String()))] ^= 1
-		must(t, os.WriteFile(dataFile(dir), contents, 0))
-		must(t, os.Remove(dataFile(dir)+".sums")) // so that the damage reaches the codec
+		testutil.Must(t, os.WriteFile(dataFile(dir), contents, 0))
+		testutil.Must(t, os.Remove(dataFile(dir)+".sums")) // so that the damage reaches the codec
 
 		alone := []storage.Backend{fileWith(dir, xor(0))}
 		for _, cfg := range []raidstorage.Config{
@@ -347,14 +341,14 @@ func TestDamageAtAnEndOfTheOnlyLogCostsOneObject(t *testing.T) {
 			{Backends: alone, Membership: new(raidstorage.MemoryRegister)},
 		} {
 			m, err := raidstorage.Open(t.Context(), cfg)
-			must(t, err)
+			testutil.Must(t, err)
 			_, err = storage.Load(t.Context(), m, damaged)
 			wantError(t, err, "unreadable record")
 			wantRecord(t, m, 2, "record "+storage.OID(2).String())
 			if cfg.Membership != raidstorage.Register(record) { // until then, the damaged transaction must stay the last
 				storagetest.Commit(t, m, map[storage.OID]string{4: "later"})
 			}
-			must(t, m.Close())
+			testutil.Must(t, m.Close())
 		}
 	}
 }
@@ -378,18 +372,18 @@ func TestDamagedRecordIsRepairedInPlaceFromAnyBackend(t *testing.T) {
 			m := openMirror(t, record, fileWith(a, xor(1)), fileWith(b, other))
 			only := strings.Repeat("the only record ", 1000) // its damage must not pass for a wrong key
 			storagetest.Commit(t, m, map[storage.OID]string{1: only})
-			must(t, m.Close())
+			testutil.Must(t, m.Close())
 			intact := readFile(t, dataFile(a))
 			damaged := slices.Clone(intact)
 			damaged[len(damaged)/2] ^= 1
-			must(t, os.WriteFile(dataFile(a), damaged, 0))
+			testutil.Must(t, os.WriteFile(dataFile(a), damaged, 0))
 
 			m = openMirror(t, record, fileWith(a, xor(1)), fileWith(b, other))
 			for range 4 {
 				wantRecord(t, m, 1, only)
 			}
 			_, err := m.Verify(t.Context(), raidstorage.VerifyOptions{})
-			must(t, err)
+			testutil.Must(t, err)
 			if status := m.Status(); status.Condition != raidstorage.Optimal || !bytes.Equal(readFile(t, dataFile(a)), intact) {
 				t.Errorf("the file was not repaired in place; the mirror is %v: %s", status.Condition, status.Reason)
 			}
@@ -406,7 +400,7 @@ func TestWrongRecordIsRepairedThroughTheCodec(t *testing.T) {
 		t.Errorf("the checksum with the committed record: %v, %v", proof, err)
 	}
 	_, err := file.MendRecord(t.Context(), 1, tid, []byte("wrong"), []byte("right"))
-	must(t, err)
+	testutil.Must(t, err)
 	wantRecord(t, s, 1, "right")
 }
 
@@ -419,7 +413,7 @@ func TestCopyNoticesALostBlob(t *testing.T) {
 	storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("blob"))
 	})
-	must(t, os.RemoveAll(filepath.Join(dir, "blobs", "0x00")))
+	testutil.Must(t, os.RemoveAll(filepath.Join(dir, "blobs", "0x00")))
 	if _, err := raidstorage.Copy(t.Context(), memstorage.New("copy"), s, raidstorage.CopyOptions{}); err == nil {
 		t.Error("Copy has omitted the blob")
 	}
@@ -434,9 +428,9 @@ func TestBackendRejoinsWithItsBlobs(t *testing.T) {
 		storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error {
 			return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(data), strings.NewReader("blob"))
 		})
-		must(t, errors.Join(m.Close(), os.RemoveAll(filepath.Join(a, "blobs"))))
+		testutil.Must(t, errors.Join(m.Close(), os.RemoveAll(filepath.Join(a, "blobs"))))
 		m = openMirror(t, record, fileWith(a, xor(1)), fileWith(b, xor(1)))
-		must(t, errors.Join(m.Recover(t.Context(), filepath.Base(a)), m.Close()))
+		testutil.Must(t, errors.Join(m.Recover(t.Context(), filepath.Base(a)), m.Close()))
 		if log, err := storagetest.Log(t.Context(), open(t, fileWith(a, xor(1)))); err != nil || log[0].Records[0].Blob != "blob" {
 			t.Errorf("the backend has rejoined with %v, %v", log, err)
 		}
@@ -450,7 +444,7 @@ func TestVerificationReportsABlobThatAllBackendsHaveLost(t *testing.T) {
 	storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("blob"))
 	})
-	must(t, os.RemoveAll(filepath.Join(dir, "blobs", "0x00")))
+	testutil.Must(t, os.RemoveAll(filepath.Join(dir, "blobs", "0x00")))
 	if report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{}); err != nil || report.LostBlobs == nil {
 		t.Errorf("verification: %+v, %v", report, err)
 	}
@@ -466,7 +460,7 @@ func TestShortRecordAfterABlobHasNoBlob(t *testing.T) {
 	mistake := storagetest.Commit(t, s, map[storage.OID]string{1: "mistake"})
 	storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, mistake) })
 	_, err := storagetest.Log(t.Context(), s)
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 // numbers is the References function for records that are lists of oids. Like many, it ignores what it cannot read.
@@ -493,7 +487,7 @@ func TestOwnReferencesFunctionGetsDecodedRecords(t *testing.T) {
 	memory.References = numbers
 	for _, b := range []storage.Backend{fileOfNumbers(t.TempDir()), opening(memory)} {
 		s := open(t, raidstorage.WithCodec(raidstorage.WithCodec(b, xor(64)), deflate()))
-		must(t, storage.Forwarder{Inner: s}.Pack(t.Context(), commitNumbers(t, s)))
+		testutil.Must(t, storage.Forwarder{Inner: s}.Pack(t.Context(), commitNumbers(t, s)))
 		wantRecord(t, s, 1, "in use")
 		wantRecord(t, s, 2, "")
 	}
@@ -504,11 +498,11 @@ func TestPackWithoutTheCodecRemovesNothing(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, raidstorage.WithCodec(fileOfNumbers(dir), xor(64)))
 	opts := commitNumbers(t, s)
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	for _, b := range []storage.Backend{fileOfNumbers(dir), fileIn(dir)} {
 		file := open(t, b)
 		wantError(t, storage.Forwarder{Inner: file}.Pack(t.Context(), opts), "cannot collect garbage")
-		must(t, file.Close())
+		testutil.Must(t, file.Close())
 	}
 	wantRecord(t, open(t, raidstorage.WithCodec(fileOfNumbers(dir), xor(64))), 1, "in use")
 }
@@ -535,10 +529,10 @@ func TestForeignBackendDoesNotLookForGarbage(t *testing.T) {
 	wantError(t, alone.Pack(t.Context(), opts), "only a file or memory storage")
 	_, err := alone.FindGarbage(t.Context(), opts.Through, func(context.Context) error { return nil })
 	wantError(t, err, "only a file or memory storage")
-	must(t, alone.Pack(t.Context(), storage.PackOptions{Through: opts.Through}))
+	testutil.Must(t, alone.Pack(t.Context(), storage.PackOptions{Through: opts.Through}))
 
 	m := openMirror(t, new(raidstorage.MemoryRegister), newForeign(), fileOfNumbers(t.TempDir()))
-	must(t, m.Pack(t.Context(), commitNumbers(t, m)))
+	testutil.Must(t, m.Pack(t.Context(), commitNumbers(t, m)))
 	if report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{}); err != nil || report.Findings > 0 || len(report.Backends) != 2 {
 		t.Errorf("verification: %+v, %v", report, err)
 	}
@@ -551,7 +545,7 @@ func TestFileToolsKeepEncodedRecords(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, fileWith(dir, xor(1)))
 	storagetest.Commit(t, s, map[storage.OID]string{0: storagetest.Pickled("root")})
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	_, err := filestorage.Check(t.Context(), dataFile(dir), filestorage.InspectOptions{Found: func(f filestorage.Finding) { t.Error(f) }})
-	must(t, err)
+	testutil.Must(t, err)
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -249,9 +250,7 @@ func (m *fakeMirror) blobPath(i int, oid storage.OID, tid storage.TID) string {
 
 func (m *fakeMirror) check(err error) {
 	m.t.Helper()
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	testutil.Must(m.t, err)
 }
 
 // wantFindings checks the listed findings, each given as "backend: kind" and its flags.

@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -31,18 +32,12 @@ func TestFindGoesBackOnlyWithReason(t *testing.T) {
 	at := func(second int) storage.TID {
 		return storage.TIDFromTime(start.Add(time.Duration(second) * time.Second))
 	}
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	extend := func(s storage.Storage, seconds ...int) storage.Storage {
 		for _, second := range seconds {
 			_, err := storage.Update(ctx, s, storage.Meta{TID: at(second)}, func(txn storage.Txn) error {
 				return txn.Store(ctx, storage.OID(second), 0, []byte(storagetest.Pickled("x")))
 			})
-			check(err)
+			testutil.Must(t, err)
 		}
 		return s
 	}
@@ -62,10 +57,11 @@ func TestFindGoesBackOnlyWithReason(t *testing.T) {
 	for name, log := range logs {
 		store := archive.Dir(t.TempDir())
 		a, err := archive.Init(ctx, store, archive.Options{})
-		check(err)
+		testutil.Must(t, err)
 		archiver, err := archive.NewArchiver(store, archive.Config{})
-		check(err)
-		check(archiver.Sync(ctx, archive.Source{Storage: &trackedLog{log, health.LinkTo(monitor{tracker: tracker.Mirror(name)})}}))
+		testutil.Must(t, err)
+		testutil.Must(t,
+			archiver.Sync(ctx, archive.Source{Storage: &trackedLog{log, health.LinkTo(monitor{tracker: tracker.Mirror(name)})}}))
 		archives[name] = []*archive.Archive{a}
 	}
 	for name, c := range map[string]struct {

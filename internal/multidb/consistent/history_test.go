@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -51,9 +52,8 @@ func newPair(t *testing.T) *pair {
 }
 
 func (p *pair) must(err error) {
-	if p.Helper(); err != nil {
-		p.Fatal(err)
-	}
+	p.Helper()
+	testutil.Must(p, err)
 }
 
 func (p *pair) fault() error {

@@ -12,7 +12,7 @@ import (
 func TestAdoptedRecordIsDurablyGoneBeforeTheOtherFiles(t *testing.T) {
 	t.Parallel()
 	m := standalone(t, raidstorage.Note{})
-	steps := testutil.DirSteps(t, m.StateDir, func() { check(t, adopt(t, m, new(failingStore))) })
+	steps := testutil.DirSteps(t, m.StateDir, func() { testutil.Must(t, adopt(t, m, new(failingStore))) })
 	if !strings.Contains(steps, "membership.json.adopted, sync, ") {
 		t.Errorf("the steps are %q", steps)
 	}

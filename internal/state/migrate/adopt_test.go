@@ -12,17 +12,12 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const shopRefers = `{"shop":{}}`
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
-
-func check(t *testing.T, errs ...error) {
-	if t.Helper(); errors.Join(errs...) != nil {
-		t.Fatal(errors.Join(errs...))
-	}
-}
 
 // failingStore is a cluster's store in which one method fails.
 type failingStore struct {
@@ -76,7 +71,7 @@ type notebookStore interface {
 func fillStore(t *testing.T, s notebookStore, record raidstorage.Membership, referrers string) {
 	record.Epoch = 1
 	_, err := s.Reserve(t.Context(), raidstorage.Marks{OID: 500}, raidstorage.Marks{})
-	check(t, err, s.CompareAndSet(t.Context(), record), s.WriteNote(t.Context(), statekinds.Referrers, []byte(referrers)))
+	testutil.Must(t, err, s.CompareAndSet(t.Context(), record), s.WriteNote(t.Context(), statekinds.Referrers, []byte(referrers)))
 }
 
 // wantFilled checks the mark of fillStore, and the referrers.
@@ -92,9 +87,9 @@ func wantFilled(t *testing.T, s notebookStore, referrers string) {
 func standalone(t *testing.T, checkpoint raidstorage.Note) Mirror {
 	m := Mirror{Name: "main", StateDir: t.TempDir()}
 	store, err := raidstorage.OpenFileRegister(m.StateDir)
-	check(t, err)
+	testutil.Must(t, err)
 	fillStore(t, store, raidstorage.Membership{Mirror: "ours", Last: &raidstorage.Landmark{TID: 10}}, shopRefers)
-	check(t, store.Note(t.Context(), checkpoint), store.Close())
+	testutil.Must(t, store.Note(t.Context(), checkpoint), store.Close())
 	return m
 }
 
@@ -114,7 +109,7 @@ func TestFailedAdoptionLeavesTheStateWithTheServer(t *testing.T) {
 			path := filepath.Join(m.StateDir, fault)
 			intact, notAFile := os.ReadFile(path)
 			if notAFile == nil {
-				check(t, os.WriteFile(path, []byte("damaged"), 0o600))
+				testutil.Must(t, os.WriteFile(path, []byte("damaged"), 0o600))
 			}
 			err := adopt(t, m, store)
 			store.fails = ""
@@ -122,9 +117,9 @@ func TestFailedAdoptionLeavesTheStateWithTheServer(t *testing.T) {
 				t.Fatalf("the adoption returns %v, and leaves the cluster with epoch %d", err, record.Epoch)
 			}
 			if notAFile == nil {
-				check(t, os.WriteFile(path, intact, 0o600))
+				testutil.Must(t, os.WriteFile(path, intact, 0o600))
 			}
-			check(t, adopt(t, m, store))
+			testutil.Must(t, adopt(t, m, store))
 			wantFilled(t, store, shopRefers)
 		})
 	}
@@ -134,13 +129,13 @@ func TestServerWhoseRecordCannotBeSetAsideKeepsItsOtherFiles(t *testing.T) {
 	t.Parallel()
 	m := standalone(t, raidstorage.Note{})
 	obstacle := filepath.Join(m.StateDir, statekinds.RecordFile+adoptedSuffix)
-	check(t, os.Mkdir(obstacle, 0o700))
+	testutil.Must(t, os.Mkdir(obstacle, 0o700))
 	if adopt(t, m, new(failingStore)) == nil {
 		t.Error("the adoption has succeeded, and the server can still start standalone")
 	}
-	check(t, os.Remove(obstacle), m.finishAdoption(t.Context(), quiet(), func(json.RawMessage) error { return nil }))
+	testutil.Must(t, os.Remove(obstacle), m.finishAdoption(t.Context(), quiet(), func(json.RawMessage) error { return nil }))
 	store, err := raidstorage.OpenFileRegister(m.StateDir)
-	check(t, err)
+	testutil.Must(t, err)
 	defer store.Close()
 	if marks, err := store.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{}); err != nil || marks.OID != 500 {
 		t.Errorf("the server has the oid mark %d, %v", marks.OID, err)
@@ -159,7 +154,7 @@ func TestAdoptedRecordHasTheLastAcknowledgedTransaction(t *testing.T) {
 		"an empty checkpoint":    {1, 0, 10},
 	} {
 		store := new(failingStore)
-		check(t, adopt(t, standalone(t, raidstorage.Note{Epoch: test.epoch, Last: raidstorage.Landmark{TID: test.noted}}), store))
+		testutil.Must(t, adopt(t, standalone(t, raidstorage.Note{Epoch: test.epoch, Last: raidstorage.Landmark{TID: test.noted}}), store))
 		if record, _ := store.Load(t.Context()); record.Last.TID != test.want {
 			t.Errorf("%s: the last transaction is %d, want %d", name, record.Last.TID, test.want)
 		}
@@ -194,8 +189,8 @@ func TestUnreadableReferrersOfAnEarlierAdoptionAreNotSetAside(t *testing.T) {
 	t.Parallel()
 	m := Mirror{StateDir: t.TempDir()}
 	path := filepath.Join(m.StateDir, statekinds.NoteFile(statekinds.Referrers))
-	check(t, os.WriteFile(path, []byte("damaged"), 0o600))
-	check(t, m.finishAdoption(t.Context(), quiet(), func(json.RawMessage) error { return nil }))
+	testutil.Must(t, os.WriteFile(path, []byte("damaged"), 0o600))
+	testutil.Must(t, m.finishAdoption(t.Context(), quiet(), func(json.RawMessage) error { return nil }))
 	if _, err := os.Stat(path); err != nil {
 		t.Errorf("the next start will not find them: %v", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // storeTerm has a store for each mirror.
@@ -25,7 +26,7 @@ func withCopy(t *testing.T) Mirror {
 	text, err := statefile.Encode(dataState{
 		Marks: raidstorage.Marks{OID: 500}, Notes: notes{statekinds.Referrers: []byte(shopRefers)}, Time: time.Unix(100, 0),
 	})
-	check(t, err, os.WriteFile(path, []byte("FS30 and transactions"), 0o600), writeCopy(path, text))
+	testutil.Must(t, err, os.WriteFile(path, []byte("FS30 and transactions"), 0o600), writeCopy(path, text))
 	return Mirror{Name: "main", StateDir: dir, Files: []File{{Backend: "a", Path: path, IsFull: true}}}
 }
 
@@ -39,13 +40,13 @@ func TestFirstStartInAClusterWaitsUntilItHasInheritedTheState(t *testing.T) {
 			intact, err := os.ReadFile(path)
 			if fault == "a damaged copy" { // the referrers from a time without a mirror do not make up for it
 				plain, err := statefile.Encode(struct{}{})
-				check(t, err, os.WriteFile(m.Files[0].Path+"."+statekinds.Referrers, plain, 0o600), os.WriteFile(path, []byte("damaged"), 0o600))
+				testutil.Must(t, err, os.WriteFile(m.Files[0].Path+"."+statekinds.Referrers, plain, 0o600), os.WriteFile(path, []byte("damaged"), 0o600))
 			}
 			if m.InheritInTerm(t.Context(), storeTerm{"main": store}, nil, quiet()) == nil {
 				t.Fatal("the start continues")
 			}
 			store.fails = ""
-			check(t, err, os.WriteFile(path, intact, 0o600), m.InheritInTerm(t.Context(), storeTerm{"main": store}, nil, quiet()))
+			testutil.Must(t, err, os.WriteFile(path, intact, 0o600), m.InheritInTerm(t.Context(), storeTerm{"main": store}, nil, quiet()))
 			wantFilled(t, store, shopRefers)
 		})
 	}
@@ -62,7 +63,7 @@ func TestRenamedMirrorInheritsFromTheLastUserOfItsBackends(t *testing.T) {
 	fillStore(t, term["unrelated"], record("theirs", 3), `{}`)
 	m, removed := Mirror{Identities: func() []string { return []string{"ours"} }}, []string{"last", "earlier", "unrelated"}
 	former, err := m.formerStore(t.Context(), term, removed)
-	check(t, err)
+	testutil.Must(t, err)
 	wantFilled(t, former.(notebookStore), shopRefers)
 
 	term["last"].fails = "Load"
@@ -83,13 +84,13 @@ func TestCopyKeepsItsReferrersWhileTheStoreCannotSupplyThem(t *testing.T) {
 		"a standby whose store is empty": standby(nil),
 		"a leader whose store fails": func(t *testing.T, m Mirror) {
 			s := NewCopyingStore(&failingStore{fails: "ReadNote"}, m, quiet())
-			check(t, s.CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1, InSync: []string{"a"}}), s.Close())
+			testutil.Must(t, s.CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1, InSync: []string{"a"}}), s.Close())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, store := withCopy(t), new(failingStore)
 			update(t, m)
-			check(t, m.InheritInTerm(t.Context(), storeTerm{"main": store}, nil, quiet()))
+			testutil.Must(t, m.InheritInTerm(t.Context(), storeTerm{"main": store}, nil, quiet()))
 			wantFilled(t, store, shopRefers)
 		})
 	}
@@ -99,7 +100,7 @@ func TestCopyKeepsItsReferrersWhileTheStoreCannotSupplyThem(t *testing.T) {
 func TestCopyThatCannotBeOpenedIsNotOverwritten(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	check(t, os.WriteFile(path, nil, 0o600), os.Symlink(path+copySuffix, path+copySuffix))
+	testutil.Must(t, os.WriteFile(path, nil, 0o600), os.Symlink(path+copySuffix, path+copySuffix))
 	err := (&referrerCopier{logger: quiet()}).write(path, []byte(shopRefers))
 	if _, replaced := os.Readlink(path + copySuffix); err == nil || replaced != nil {
 		t.Errorf("the update returns %v, and the copy is replaced: %v", err, replaced != nil)

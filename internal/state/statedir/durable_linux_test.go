@@ -17,9 +17,9 @@ func TestRecordIsNotReplacedByAFileThatCannotBeSynced(t *testing.T) {
 	t.Parallel()
 	d := openFilled(t)
 	temporary := d.file(statekinds.RecordFile + ".new")
-	check(t, syscall.Mkfifo(temporary, 0o600))
+	testutil.Must(t, syscall.Mkfifo(temporary, 0o600))
 	pipe, err := os.OpenFile(temporary, os.O_RDWR, 0)
-	check(t, err)
+	testutil.Must(t, err)
 	defer pipe.Close()
 	if err := d.Store(t.Context(), statekinds.RecordFile, 2); !errors.Is(err, syscall.EINVAL) {
 		t.Fatalf("the update returns %v, want the error of the fsync", err)
@@ -34,10 +34,10 @@ func TestNamesOfTheDirectoryAndTheRecordAreSynced(t *testing.T) {
 	steps := testutil.DirSteps(t, parent, func() {
 		var err error
 		d, err = Open(filepath.Join(parent, "state"))
-		check(t, err)
+		testutil.Must(t, err)
 	})
 	defer d.Close()
-	steps += "; " + testutil.DirSteps(t, d.path, func() { check(t, d.Store(t.Context(), statekinds.RecordFile, 1)) })
+	steps += "; " + testutil.DirSteps(t, d.path, func() { testutil.Must(t, d.Store(t.Context(), statekinds.RecordFile, 1)) })
 	if want := "state, sync; membership.json, sync"; steps != want {
 		t.Errorf("the steps are %q, want %q", steps, want)
 	}
@@ -49,12 +49,12 @@ func TestStoredRecordIsSyncedIfAnUpdateDoesNotFit(t *testing.T) {
 	const room = 4 << 20
 	d := openFilled(t)
 	var limit syscall.Rlimit
-	check(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &limit))
+	testutil.Must(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &limit))
 	var err error
 	steps := testutil.DirSteps(t, d.path, func() {
-		check(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: room, Max: limit.Max}))
+		testutil.Must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: room, Max: limit.Max}))
 		err = d.replace(statekinds.RecordFile, make([]byte, room+1))
-		check(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit))
+		testutil.Must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit))
 	})
 	if !errors.Is(err, syscall.EFBIG) || steps != "sync" {
 		t.Errorf("the update returns %v after the steps %q", err, steps)

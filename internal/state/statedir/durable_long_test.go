@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestRecordInANewDirectorySurvivesAPowerCut(t *testing.T) {
@@ -15,9 +16,9 @@ func TestRecordInANewDirectorySurvivesAPowerCut(t *testing.T) {
 		parent := t.TempDir()
 		disk.Watch(parent)
 		d, err := Open(filepath.Join(parent, "var", "state"))
-		check(t, err)
+		testutil.Must(t, err)
 		defer d.Close()
-		check(t, d.Store(t.Context(), statekinds.RecordFile, 1))
+		testutil.Must(t, d.Store(t.Context(), statekinds.RecordFile, 1))
 		disk.WantOrder("write var/state/membership.json.new", "create var/state/membership.json")
 		disk.WantDurable("write var/state/lock")
 	})

@@ -1,7 +1,6 @@
 package statedir
 
 import (
-	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -13,27 +12,22 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
-
-func check(t *testing.T, errs ...error) {
-	if t.Helper(); errors.Join(errs...) != nil {
-		t.Fatal(errors.Join(errs...))
-	}
-}
 
 // openFilled returns a directory whose record and marks are 1.
 func openFilled(t *testing.T) *Dir {
 	d, err := OpenRecreating(filepath.Join(t.TempDir(), "state"), slog.New(slog.DiscardHandler))
-	check(t, err)
-	t.Cleanup(func() { check(t, d.Close()) })
-	check(t, d.Store(t.Context(), statekinds.MarksFile, 1), d.Store(t.Context(), statekinds.RecordFile, 1))
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, d.Close()) })
+	testutil.Must(t, d.Store(t.Context(), statekinds.MarksFile, 1), d.Store(t.Context(), statekinds.RecordFile, 1))
 	return d
 }
 
 // writeOutside writes a file in place, as another program would.
 func writeOutside(t *testing.T, path string, value int, modified time.Time) {
 	text, err := statefile.Encode(value)
-	check(t, err, os.WriteFile(path, append(text, '\n'), 0o600), os.Chtimes(path, modified, modified))
+	testutil.Must(t, err, os.WriteFile(path, append(text, '\n'), 0o600), os.Chtimes(path, modified, modified))
 }
 
 // wantOnDisk checks the value in a file, where 0 means that it is missing.
@@ -56,22 +50,22 @@ func TestNothingIsWrittenToADirectoryThatIsNoLongerOurs(t *testing.T) {
 		"its record is modified": {func(t *testing.T, d *Dir) { writeOutside(t, d.file(record), 7, time.Unix(1, 0)) }, 7, 1},
 		"its record is replaced by one of the same time": {func(t *testing.T, d *Dir) {
 			writeOutside(t, d.file("other"), 7, d.knownFile(record).info.ModTime())
-			check(t, os.Rename(d.file("other"), d.file(record)))
+			testutil.Must(t, os.Rename(d.file("other"), d.file(record)))
 		}, 7, 1},
 		"its previous record is back": {func(t *testing.T, d *Dir) {
-			check(t, d.Store(t.Context(), record, 2))
+			testutil.Must(t, d.Store(t.Context(), record, 2))
 			writeOutside(t, d.file(record), 1, time.Unix(1, 0))
 		}, 1, 1},
 		"another server has a new lock file": {func(t *testing.T, d *Dir) {
-			check(t, os.Remove(d.file(statekinds.LockFile)))
+			testutil.Must(t, os.Remove(d.file(statekinds.LockFile)))
 			other, err := Open(d.path)
-			check(t, err)
-			t.Cleanup(func() { check(t, other.Close()) })
+			testutil.Must(t, err)
+			t.Cleanup(func() { testutil.Must(t, other.Close()) })
 		}, 1, 1},
 		"its disk is not mounted": {func(t *testing.T, d *Dir) {
 			dir := d.memory.origin.Dir
 			d.memory.origin = mounts.Origin{Dir: dir, Point: dir, Inner: "/"}
-			check(t, os.RemoveAll(d.path))
+			testutil.Must(t, os.RemoveAll(d.path))
 		}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,7 +84,9 @@ func TestNothingIsWrittenToADirectoryThatIsNoLongerOurs(t *testing.T) {
 // After umount -l, the lock file still exists, as it does after a rename.
 func TestDetachedDiskIsNotTakenForARenamedDirectory(t *testing.T) {
 	t.Parallel()
-	detach := func(d *Dir) { check(t, os.Rename(filepath.Dir(d.path), filepath.Join(t.TempDir(), "detached"))) }
+	detach := func(d *Dir) {
+		testutil.Must(t, os.Rename(filepath.Dir(d.path), filepath.Join(t.TempDir(), "detached")))
+	}
 
 	unmounted := openFilled(t)
 	origin := &unmounted.memory.origin
@@ -102,11 +98,11 @@ func TestDetachedDiskIsNotTakenForARenamedDirectory(t *testing.T) {
 
 	exchanged := openFilled(t)
 	onOtherDisk, err := os.Stat(os.DevNull)
-	check(t, err)
+	testutil.Must(t, err)
 	point := filepath.Dir(filepath.Dir(exchanged.memory.origin.Dir))
 	exchanged.memory.parents[point] = onOtherDisk
 	detach(exchanged)
-	check(t, exchanged.Store(t.Context(), statekinds.RecordFile, 2))
+	testutil.Must(t, exchanged.Store(t.Context(), statekinds.RecordFile, 2))
 }
 
 // A start that finds a record trusts the marks and the barrier beside it.
@@ -116,16 +112,16 @@ func TestRecordIsRecreatedOnlyAfterTheOtherFiles(t *testing.T) {
 	for _, blocked := range []string{statekinds.MarksFile, statekinds.CheckpointFile, barrier} {
 		d := openFilled(t)
 		writeOutside(t, d.file(barrier), 1, time.Unix(1, 0))
-		check(t, d.Store(t.Context(), statekinds.CheckpointFile, 1))
+		testutil.Must(t, d.Store(t.Context(), statekinds.CheckpointFile, 1))
 		d.checkpoint.held <- struct{}{} // the write releases this after its reply
 		<-d.checkpoint.held
-		check(t, os.RemoveAll(d.path), os.MkdirAll(d.file(blocked+".new"), 0o700))
+		testutil.Must(t, os.RemoveAll(d.path), os.MkdirAll(d.file(blocked+".new"), 0o700))
 		if _, err := Load[int](t.Context(), d, statekinds.RecordFile); err == nil {
 			t.Errorf("the directory is in use without %s", blocked)
 		}
 		wantOnDisk(t, d, statekinds.RecordFile, 0)
 
-		check(t, os.Remove(d.file(blocked+".new")), d.Store(t.Context(), statekinds.RecordFile, 2))
+		testutil.Must(t, os.Remove(d.file(blocked+".new")), d.Store(t.Context(), statekinds.RecordFile, 2))
 		wantOnDisk(t, d, blocked, 1)
 	}
 }
@@ -134,17 +130,17 @@ func TestRecreationBringsBackNoEarlierBarrier(t *testing.T) {
 	t.Parallel()
 	barrier := statekinds.NoteFile(statekinds.Barrier)
 	d := openFilled(t)
-	use := func() { check(t, d.Store(t.Context(), statekinds.RecordFile, 2)) }
+	use := func() { testutil.Must(t, d.Store(t.Context(), statekinds.RecordFile, 2)) }
 	writeOutside(t, d.file(barrier), 1, time.Unix(1, 0))
 	use()
 	writeOutside(t, d.file(barrier), 2, time.Unix(2, 0))
-	check(t, os.Remove(d.file(statekinds.MarksFile)))
+	testutil.Must(t, os.Remove(d.file(statekinds.MarksFile)))
 	use()
 	wantOnDisk(t, d, barrier, 2)
 
-	check(t, os.Remove(d.file(barrier)))
+	testutil.Must(t, os.Remove(d.file(barrier)))
 	use()
-	check(t, os.RemoveAll(d.path))
+	testutil.Must(t, os.RemoveAll(d.path))
 	use()
 	wantOnDisk(t, d, barrier, 0)
 }
@@ -153,10 +149,10 @@ func TestRecreationBringsBackNoEarlierBarrier(t *testing.T) {
 func TestUpdateDoesNotReplaceADamagedFile(t *testing.T) {
 	t.Parallel()
 	d, err := Open(t.TempDir())
-	check(t, err)
+	testutil.Must(t, err)
 	defer d.Close()
 	path := d.file(statekinds.MarksFile)
-	check(t, os.WriteFile(path, []byte("damaged"), 0o600))
+	testutil.Must(t, os.WriteFile(path, []byte("damaged"), 0o600))
 	_, err = Update(t.Context(), d, statekinds.MarksFile, func(have int) (int, error) { return have + 1, nil })
 	if text, _ := os.ReadFile(path); err == nil || string(text) != "damaged" {
 		t.Errorf("the update returns %v, and leaves %q", err, text)
@@ -167,7 +163,7 @@ func TestUpdateDoesNotReplaceADamagedFile(t *testing.T) {
 func TestOlderMarksBesideTheCurrentRecordAreOverruled(t *testing.T) {
 	t.Parallel()
 	d := openFilled(t)
-	check(t, d.Store(t.Context(), statekinds.MarksFile, 5))
+	testutil.Must(t, d.Store(t.Context(), statekinds.MarksFile, 5))
 	writeOutside(t, d.file(statekinds.MarksFile), 1, time.Unix(1, 0))
 	if got, err := Load[int](t.Context(), d, statekinds.MarksFile); got != 5 || err != nil {
 		t.Errorf("the marks are %d, %v", got, err)
@@ -175,6 +171,6 @@ func TestOlderMarksBesideTheCurrentRecordAreOverruled(t *testing.T) {
 
 	writeOutside(t, d.file(statekinds.RecordFile), 1, time.Unix(1, 0)) // all files have come from a backup
 	_, err := Load[int](t.Context(), d, statekinds.RecordFile)
-	check(t, err)
+	testutil.Must(t, err)
 	wantOnDisk(t, d, statekinds.MarksFile, 5)
 }

@@ -16,8 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
@@ -36,7 +34,7 @@ import (
 
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "8") // the tests mostly wait; the command line overrides this
-	goleak.VerifyTestMain(m)
+	testutil.RunWithLeakCheck(m)
 }
 
 // site is a cluster in one process: real gateways, mirrors, exporters and files. The test elects the
@@ -197,9 +195,7 @@ func (s *site) close() {
 
 func (s *site) check(err error) {
 	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
+	testutil.Must(s, err)
 }
 
 // await polls until done returns true.

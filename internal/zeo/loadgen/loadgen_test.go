@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -17,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testutil.RunWithLeakCheck(m) }
 
 // serve serves a storage in memory on a listener, as "1".
 func serve(t *testing.T, network, address string) (*zeoserver.Server, *memstorage.Storage, string) {

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // After a power cut, a refused copy of a server would otherwise get the archive at the owner's next outage.
@@ -30,7 +31,7 @@ func TestDirectoriesThatARestoreCreatesAreDurable(t *testing.T) {
 		dir := t.TempDir()
 		cfg := &config.Config{Path: filepath.Join(dir, "zeo.conf")}
 		disk.Watch(dir)
-		must(t, BecomeServer(cfg, []string{filepath.Join(dir, "var", "first")}))
+		testutil.Must(t, BecomeServer(cfg, []string{filepath.Join(dir, "var", "first")}))
 		disk.WantDurable()
 	})
 }

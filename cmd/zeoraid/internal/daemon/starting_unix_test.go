@@ -31,18 +31,18 @@ func TestALongStartPassesLivenessProbesAndShowsItsProgress(t *testing.T) {
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "s")
 	cfg, err := config.Default(dir, "127.0.0.1:0", socket, "")
-	must(t, err)
+	testutil.Must(t, err)
 	file := filepath.Join(dir, "1", "Data.fs")
-	must(t, os.Mkdir(filepath.Dir(file), 0o700))
+	testutil.Must(t, os.Mkdir(filepath.Dir(file), 0o700))
 	s, err := filestorage.Open(t.Context(), file, filestorage.Options{})
-	must(t, err)
+	testutil.Must(t, err)
 	storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(t.Context(), 0, 0, []byte("root")) })
-	must(t, s.Close())
+	testutil.Must(t, s.Close())
 	// The start waits for the contents of the index.
-	must(t, os.Remove(file+".index"))
-	must(t, syscall.Mkfifo(file+".index", 0o600))
+	testutil.Must(t, os.Remove(file+".index"))
+	testutil.Must(t, syscall.Mkfifo(file+".index", 0o600))
 	index, err := os.OpenFile(file+".index", os.O_RDWR, 0)
-	must(t, err)
+	testutil.Must(t, err)
 
 	stdout, w := io.Pipe()
 	defer background.Go(t.Context(), func(ctx context.Context) {
@@ -76,22 +76,15 @@ func TestALongStartPassesLivenessProbesAndShowsItsProgress(t *testing.T) {
 	}
 
 	// A script that has found the address open must not be refused later. A link leads only to the socket that is open now.
-	must(t, os.Link(socket, socket+"2"))
+	testutil.Must(t, os.Link(socket, socket+"2"))
 	client = admin.Client{URL: "unix:" + socket + "2"}
 
-	must(t, os.Remove(index.Name()))
-	must(t, index.Close())
+	testutil.Must(t, os.Remove(index.Name()))
+	testutil.Must(t, index.Close())
 	if line, err := bufio.NewReader(stdout).ReadString('\n'); !strings.Contains(line, "control unix:") {
 		t.Fatalf("the ready line: %q, %v", line, err)
 	}
 	if st, err := client.Status(t.Context()); err != nil || len(st.Mirrors) != 1 {
 		t.Errorf("after the start: %+v, %v", st, err)
-	}
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

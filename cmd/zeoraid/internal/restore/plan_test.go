@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -35,31 +36,25 @@ func (c *afterSurvey) Err() error {
 // A standalone server holds no lock on its state directory while it cuts the files.
 func TestAPreviewThatAnEarlierRestoreOvertakesAsksToBeRepeated(t *testing.T) {
 	t.Parallel()
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	dir := t.TempDir()
 	path, conf, state := filepath.Join(dir, "Data.fs"), filepath.Join(dir, "zeoraid.conf"), decision.Dir(filepath.Join(dir, "state"))
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{})
-	check(err)
+	testutil.Must(t, err)
 	storagetest.Commit(t, s, map[storage.OID]string{0: "kept"})
 	kept, err := os.Stat(path)
-	check(err)
+	testutil.Must(t, err)
 	storagetest.Commit(t, s, map[storage.OID]string{0: "cut"})
-	check(s.Close())
+	testutil.Must(t, s.Close())
 	const format = "<zeo>\naddress %s/zeo.sock\n</zeo>\n<raidstorage 1>\nstate-dir %s\n<filestorage a>\npath %s\n</filestorage>\n</raidstorage>\n"
-	check(errors.Join(os.WriteFile(conf, fmt.Appendf(nil, format, dir, state, path), 0o600), os.Mkdir(string(state), 0o700)))
+	testutil.Must(t, errors.Join(os.WriteFile(conf, fmt.Appendf(nil, format, dir, state, path), 0o600), os.Mkdir(string(state), 0o700)))
 	cfg, err := config.Load(conf, config.Options{})
-	check(err)
-	check(state.Save(&decision.Decision{ID: "earlier", State: decision.Pending}))
+	testutil.Must(t, err)
+	testutil.Must(t, state.Save(&decision.Decision{ID: "earlier", State: decision.Pending}))
 
 	plan := &Plan{Request: Request{Config: cfg}}
 	defer plan.Close()
 	err = plan.Make(&afterSurvey{t.Context(), plan, func() {
-		check(errors.Join(state.Save(&decision.Decision{ID: "earlier", State: decision.Begun}), os.Truncate(path, kept.Size())))
+		testutil.Must(t, errors.Join(state.Save(&decision.Decision{ID: "earlier", State: decision.Begun}), os.Truncate(path, kept.Size())))
 	}})
 	if hint := location.Hint(err); !strings.Contains(hint, "repeat the command") {
 		t.Errorf("error %v, with the hint %q", err, hint)

@@ -14,29 +14,24 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // An idle leader claims to commit until its next health check.
 func TestAClusterThatHasJustLostItsDataIsNotTakenForHealthy(t *testing.T) {
 	t.Parallel()
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(err)
+	testutil.Must(t, err)
 	dir := t.TempDir()
 	conf := filepath.Join(dir, "zeoraid.conf")
 	const format = "<zeo>\naddress %[1]s/zeo.sock\n</zeo>\n<cluster site>\netcd http://%[2]s\n<host one>\naddress %[2]s\n</host>\n</cluster>\n" +
 		"<raidstorage 1>\nstate-dir %[1]s\n<filestorage a>\nhost one\npath %[1]s/a/Data.fs\n</filestorage>\n</raidstorage>\n"
 	lock, err := os.Create(filepath.Join(dir, "lock"))
-	check(err)
+	testutil.Must(t, err)
 	defer lock.Close()
-	check(errors.Join(syscall.Flock(int(lock.Fd()), syscall.LOCK_EX), os.WriteFile(conf, fmt.Appendf(nil, format, dir, listener.Addr()), 0o600)))
+	testutil.Must(t, errors.Join(syscall.Flock(int(lock.Fd()), syscall.LOCK_EX), os.WriteFile(conf, fmt.Appendf(nil, format, dir, listener.Addr()), 0o600)))
 	cfg, err := config.Load(conf, config.Options{Host: "one"})
-	check(err)
+	testutil.Must(t, err)
 
 	var surveys atomic.Int32
 	describe := func(context.Context) Host {

@@ -30,19 +30,19 @@ func checkHistories(t *testing.T, seed uint64) {
 	python.Stderr = t.Output()
 	printed, err := python.Output()
 	var histories map[string][]string
-	must(t, cmp.Or(err, json.Unmarshal(printed, &histories)))
+	testutil.Must(t, cmp.Or(err, json.Unmarshal(printed, &histories)))
 	s, err := filestorage.Open(ctx, file, filestorage.Options{ReadOnly: true})
-	must(t, err)
+	testutil.Must(t, err)
 	defer s.Close()
 	last, err := s.LastTID(ctx)
-	must(t, err)
+	testutil.Must(t, err)
 	changes := 0
 	for text, want := range histories {
 		var out strings.Builder
 		p := Printer{Source: s, Out: &out, Progress: func(_, _ int64) {}, Warn: func(string) {}}
 		path, _ := ParsePath(text)
 		if err := p.History(ctx, last, path); len(want) > 0 || !errors.Is(err, errMissing) {
-			must(t, err)
+			testutil.Must(t, err)
 		}
 		var got []string
 		for line := range strings.Lines(out.String()) {
@@ -51,7 +51,7 @@ func checkHistories(t *testing.T, seed uint64) {
 				Old, New, Changes json.RawMessage
 				Created, Deleted  bool
 			}
-			must(t, json.Unmarshal([]byte(line), &c))
+			testutil.Must(t, json.Unmarshal([]byte(line), &c))
 			had, has := c.Old != nil || c.Changes != nil && !c.Created, c.New != nil || c.Changes != nil && !c.Deleted
 			got = append(got, fmt.Sprintf("%s %t %t", c.User, had, has))
 		}

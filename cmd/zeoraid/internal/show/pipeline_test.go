@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -177,7 +178,7 @@ func TestFeedPrintsAStateThatReturns(t *testing.T) {
 				tx.Put(1, fmt.Appendf(nil, "cm\nC\n.I%d\n.", state))
 				return nil
 			})
-			must(t, err)
+			testutil.Must(t, err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
@@ -214,12 +215,6 @@ func TestScanWaitsForItsReaderAndEndsWithIt(t *testing.T) {
 	})
 }
 
-func must(t *testing.T, err error) {
-	if t.Helper(); err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestPathsOfChangesShareRoundTrips(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
@@ -231,9 +226,9 @@ func TestPathsOfChangesShareRoundTrips(t *testing.T) {
 			}
 			return nil
 		})
-		must(t, err)
+		testutil.Must(t, err)
 		start := time.Now()
-		must(t, p.Changes(t.Context(), tid))
+		testutil.Must(t, p.Changes(t.Context(), tid))
 		if trips, paths := time.Since(start)/time.Second, strings.Count(out.String(), `"path":"/b`); trips > objects/20 || paths != objects-1 {
 			t.Errorf("%d round trips for %d paths", trips, paths)
 		}

@@ -21,8 +21,8 @@ func TestDeletedLastReplicaCanBeRestored(t *testing.T) {
 			first, last := a.add(1), a.add(1)
 			want := contents(t, a.live())
 			m, stop := mirrorOf(t, c.exported, a, b)
-			check(t, m.Disable(t.Context(), "b1", "test")) // or it could be refilled from the open file
-			check(t, os.Remove(a.Path))
+			testutil.Must(t, m.Disable(t.Context(), "b1", "test")) // or it could be refilled from the open file
+			testutil.Must(t, os.Remove(a.Path))
 			if c.vote {
 				tryVote(t, m)
 			}
@@ -45,8 +45,8 @@ func TestShutdownSurvivesTheRemovalOfAllDirectories(t *testing.T) {
 		a.setRoot()
 		want := contents(t, a.live())
 		m, stop := mirrorOf(t, c.exported, a, b)
-		check(t, os.RemoveAll(filepath.Dir(a.Path)))
-		check(t, os.RemoveAll(filepath.Dir(b.Path)))
+		testutil.Must(t, os.RemoveAll(filepath.Dir(a.Path)))
+		testutil.Must(t, os.RemoveAll(filepath.Dir(b.Path)))
 		if c.vote {
 			tryVote(t, m)
 		}

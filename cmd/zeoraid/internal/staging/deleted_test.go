@@ -23,7 +23,7 @@ func mirrorOf(t *testing.T, exported bool, sites ...*site) (_ *raidstorage.Mirro
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
 	var hosts []*remote.Exporter
 	for i, s := range sites {
-		check(t, s.db.Close())
+		testutil.Must(t, s.db.Close())
 		b := filestorage.Backend(fmt.Sprint("b", i), s.Path, filestorage.Options{BlobDir: s.BlobDir})
 		if exported {
 			host := remote.NewExporter(b.Open)
@@ -33,7 +33,7 @@ func mirrorOf(t *testing.T, exported bool, sites ...*site) (_ *raidstorage.Mirro
 		cfg.Backends = append(cfg.Backends, b)
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
-	check(t, err)
+	testutil.Must(t, err)
 	stop = func() {
 		m.Close()
 		for _, host := range hosts {
@@ -41,7 +41,7 @@ func mirrorOf(t *testing.T, exported bool, sites ...*site) (_ *raidstorage.Mirro
 		}
 	}
 	t.Cleanup(stop)
-	check(t, m.WaitFor(t.Context(), raidstorage.Optimal))
+	testutil.Must(t, m.WaitFor(t.Context(), raidstorage.Optimal))
 	return m, stop
 }
 
@@ -58,7 +58,7 @@ func TestDeletedRedundantReplicaIsNotSaved(t *testing.T) {
 		a, b := newSite(t), newSite(t)
 		a.add(1)
 		m, stop := mirrorOf(t, c.exported, a, b)
-		if check(t, os.Remove(a.Path)); c.refill {
+		if testutil.Must(t, os.Remove(a.Path)); c.refill {
 			tryVote(t, m)
 			testutil.Eventually(t, time.Minute, 10*time.Millisecond, "the resync", func() bool { return osfile.Exists(a.Path) })
 		}

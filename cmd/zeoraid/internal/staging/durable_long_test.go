@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // After a crash, the journal must not claim a phase whose changes were lost.
@@ -17,7 +18,7 @@ func TestEachPhaseOfAnInstallationIsDurableBeforeTheJournalAdvances(t *testing.T
 		s := newSite(t)
 		at := s.add(1)
 		s.add(1)
-		check(t, s.db.Close())
+		testutil.Must(t, s.db.Close())
 		disk.Watch(filepath.Dir(s.Path))
 		s.mustStage(s.live(), at)
 		disk.WantDurable("*.lock")
@@ -32,7 +33,7 @@ func TestEachPhaseOfAnInstallationIsDurableBeforeTheJournalAdvances(t *testing.T
 			}
 		}
 		_, err := in.run(t.Context())
-		check(t, err)
+		testutil.Must(t, err)
 		disk.WantOrder("create Data.fs.installing", "create Data.fs.tr0", "create Data.fs.rewritten", "create Data.fs", "remove Data.fs.installing")
 		disk.WantDurable("*.lock")
 	})
@@ -54,9 +55,9 @@ func TestEachStepOfAnInstallationIsDurable(t *testing.T) {
 		} {
 			t.Log(name)
 			from, to := filepath.Join(t.TempDir(), "0x00"), filepath.Join(t.TempDir(), "0x00")
-			check(t, os.WriteFile(from, []byte("contents"), 0o600))
+			testutil.Must(t, os.WriteFile(from, []byte("contents"), 0o600))
 			disk.Watch(filepath.Dir(filepath.Dir(from))) // it contains both
-			check(t, step(from, to))
+			testutil.Must(t, step(from, to))
 			disk.WantDurable()
 		}
 	})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Like NFS, FUSE keeps a deleted file under a hidden name while it is open.
@@ -20,7 +21,7 @@ func TestStagedDataIsInstalledOrDiscardedOnFUSE(t *testing.T) {
 	want := contents(t, s.live())
 	s.add(1)
 	s.mustStage(s.live(), at)
-	check(t, s.Discard())
+	testutil.Must(t, s.Discard())
 	if osfile.Exists(s.stagingDir()) {
 		t.Error("the discarded staging area is left")
 	}

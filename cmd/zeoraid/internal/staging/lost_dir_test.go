@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestStagingRecreatesNoDataDirectoryForOtherUsers(t *testing.T) {
@@ -14,7 +16,7 @@ func TestStagingRecreatesNoDataDirectoryForOtherUsers(t *testing.T) {
 	lost := filepath.Join(t.TempDir(), "var")
 	b := Backend{Path: filepath.Join(lost, "filestorage", "Data.fs"), BlobDir: filepath.Join(lost, "blobs"), UseUmask: true}
 	_, err := b.Stage(t.Context(), job(source.live(), source.add(1)))
-	check(t, err)
+	testutil.Must(t, err)
 	wantPerm(t, lost, 0o750)
 	wantPerm(t, filepath.Dir(b.Path), 0o750)
 	wantPerm(t, b.BlobDir, 0o755)

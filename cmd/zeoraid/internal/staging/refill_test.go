@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -25,11 +26,11 @@ func TestSpaceOfARefillCountsWhatTheBackendLacks(t *testing.T) {
 	const mega = 1 << 20
 	s := newSite(t)
 	first, live, cut := s.add(1), s.add(1), s.add(1)
-	check(t, s.db.TruncateAfter(t.Context(), live, cut))
+	testutil.Must(t, s.db.TruncateAfter(t.Context(), live, cut))
 	blob := func(dir string, oid storage.OID, tid storage.TID) [][3]uint64 {
 		path, _ := blobdir.Find([]string{dir}, oid, tid)
-		check(t, os.Chmod(path, 0o600))
-		check(t, os.Truncate(path, mega))
+		testutil.Must(t, os.Chmod(path, 0o600))
+		testutil.Must(t, os.Truncate(path, mega))
 		return [][3]uint64{{uint64(oid), uint64(tid), mega}}
 	}
 	inUse, saved := blob(s.BlobDir, s.next-1, live), blob(s.Path+".tr0.blobs", s.next, cut)

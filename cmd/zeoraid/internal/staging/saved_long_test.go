@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -27,7 +28,7 @@ func TestEverySavedHistoryCanBeRestored(t *testing.T) {
 		s.restore(s.saved(n), ends[n])
 		wantContents(t, s.live(), want[n])
 	}
-	check(t, os.Remove(s.saved(0).Target))
+	testutil.Must(t, os.Remove(s.saved(0).Target))
 	s.truncate(first)
 	if files := location.SavedFiles(s.Path); len(files) != 6 || files[5] != s.saved(6).Target {
 		t.Errorf("saved files: %v", files)
@@ -44,21 +45,21 @@ func TestIncompleteHistoryIsRefused(t *testing.T) {
 			s.truncate(fork)
 			switch last := s.setRoot(0); cause {
 			case "":
-				check(t, s.db.Pack(ctx, storage.PackOptions{Through: fork}))
+				testutil.Must(t, s.db.Pack(ctx, storage.PackOptions{Through: fork}))
 				s.restore(s.saved(0), end)
 				return
 			case "was packed beyond":
-				check(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
-				check(t, os.Remove(s.Path+".old"))
+				testutil.Must(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
+				testutil.Must(t, os.Remove(s.Path+".old"))
 			case "refers to object":
-				check(t, s.db.Pack(ctx, storage.PackOptions{Through: fork, GC: true}))
+				testutil.Must(t, s.db.Pack(ctx, storage.PackOptions{Through: fork, GC: true}))
 			case "an older version":
-				check(t, os.Remove(s.Path+".tr0.note"))
+				testutil.Must(t, os.Remove(s.Path+".tr0.note"))
 			case "has changed":
-				check(t, os.Truncate(s.Path+".tr0", 20))
+				testutil.Must(t, os.Truncate(s.Path+".tr0", 20))
 			case "neither":
 				s.truncate(linked)
-				check(t, os.Remove(s.Path+".tr1"))
+				testutil.Must(t, os.Remove(s.Path+".tr1"))
 			}
 			_, err := s.Stage(ctx, job(s.saved(0), end))
 			wantError(t, err, cause)

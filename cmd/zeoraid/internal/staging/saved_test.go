@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -22,8 +23,8 @@ func (s *site) undo(tid storage.TID) storage.TID {
 func (s *site) truncate(after storage.TID) string {
 	before := contents(s.t, s.live())
 	last, err := s.db.LastTID(s.t.Context())
-	check(s.t, err)
-	check(s.t, s.db.TruncateAfter(s.t.Context(), after, last))
+	testutil.Must(s.t, err)
+	testutil.Must(s.t, s.db.TruncateAfter(s.t.Context(), after, last))
 	return before
 }
 
@@ -45,7 +46,7 @@ func TestSavedHistoryLoadsWhatTheOriginalDid(t *testing.T) {
 	s.undo(tids[2])
 	s.add(1)
 	saved, err := s.saved(0).Open(ctx, false)
-	check(t, err)
+	testutil.Must(t, err)
 	defer saved.Close()
 	if got := loads(saved); !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %v\nwant %v", got, want)
@@ -61,6 +62,6 @@ func TestTailWithoutNoteIsReadIfAnotherFileShowsItsPlace(t *testing.T) {
 	s.add(1)
 	want := s.truncate(fork)
 	s.restore(s.saved(0), first)
-	check(t, os.Remove(s.Path+".tr0.note"))
+	testutil.Must(t, os.Remove(s.Path+".tr0.note"))
 	wantContents(t, s.saved(0), want)
 }

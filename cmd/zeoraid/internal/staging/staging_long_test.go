@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestInstallSurvivesACrashAtEveryStep(t *testing.T) {
@@ -31,20 +32,20 @@ func TestInstallSurvivesACrashAtEveryStep(t *testing.T) {
 func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
 	ctx, s, source := t.Context(), newSite(t), newSite(t)
 	if shape == "lawn" {
-		check(t, errors.Join(s.db.Close(), os.WriteFile(filepath.Join(s.BlobDir, ".layout"), []byte("lawn"), 0o600)))
+		testutil.Must(t, errors.Join(s.db.Close(), os.WriteFile(filepath.Join(s.BlobDir, ".layout"), []byte("lawn"), 0o600)))
 		s.open()
 	}
 	s.add(3)
 	at, old, place := source.add(2), contents(t, s.live()), s.db.BlobPlace().ID
-	check(t, errors.Join(s.db.Close(), os.WriteFile(s.Path+placement.MarkerSuffix, nil, 0o600)))
+	testutil.Must(t, errors.Join(s.db.Close(), os.WriteFile(s.Path+placement.MarkerSuffix, nil, 0o600)))
 	rename, target := os.Rename, filepath.Join(t.TempDir(), "real.fs")
 	switch shape {
 	case "missing":
-		check(t, os.Remove(s.Path))
+		testutil.Must(t, os.Remove(s.Path))
 	case "damaged":
-		check(t, os.WriteFile(s.Path, []byte("not a database"), 0o600))
+		testutil.Must(t, os.WriteFile(s.Path, []byte("not a database"), 0o600))
 	case "other disks":
-		check(t, errors.Join(os.Rename(s.Path, target), os.Symlink(target, s.Path)))
+		testutil.Must(t, errors.Join(os.Rename(s.Path, target), os.Symlink(target, s.Path)))
 		rename = func(from, to string) error {
 			for _, disk := range []string{s.BlobDir, target} {
 				if strings.HasPrefix(from, disk) != strings.HasPrefix(to, disk) {
@@ -66,7 +67,7 @@ func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
 				panic("crash")
 			}
 		}}).run(ctx)
-		check(t, err)
+		testutil.Must(t, err)
 	}()
 	if crashed {
 		_, err := filestorage.Backend("a", s.Path, filestorage.Options{BlobDir: s.BlobDir}).Open(ctx)
@@ -78,7 +79,7 @@ func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
 		s.mustStage(source.live(), at)
 	}
 	saved, err := (&installer{Backend: s.Backend, rename: rename, step: func() {}}).run(ctx)
-	check(t, err)
+	testutil.Must(t, err)
 	if (saved == s.Path+".tr0") != (crashed && shape != "missing") {
 		t.Fatalf("saved %q", saved)
 	}
@@ -104,7 +105,7 @@ func TestStageResumesOnlyTheSameHistory(t *testing.T) {
 	s, a, b := newSite(t), newSite(t), newSite(t)
 	early, endA, endB := a.add(1), a.add(2), b.add(2)
 	interrupt := func() {
-		check(t, s.Discard())
+		testutil.Must(t, s.Discard())
 		j := job(a.live(), endA)
 		j.BeforePublish = func() error { return context.Canceled }
 		_, err := s.Stage(t.Context(), j)
@@ -120,7 +121,7 @@ func TestStageResumesOnlyTheSameHistory(t *testing.T) {
 	again := job(a.live(), endA)
 	again.Progress = func(transfer.Result) { t.Error("complete data was not reused") }
 	_, err := s.Stage(t.Context(), again)
-	check(t, err)
+	testutil.Must(t, err)
 	interrupt()
 	s.mustStage(a.live(), early)
 	interrupt()

@@ -16,16 +16,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func wantError(t *testing.T, err error, text string) {
 	t.Helper()
@@ -53,7 +47,7 @@ func newSite(t *testing.T) *site {
 func (s *site) open() {
 	s.t.Helper()
 	db, err := filestorage.Open(s.t.Context(), s.Path, filestorage.Options{BlobDir: s.BlobDir, Durability: filestorage.NoSync})
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.db = db
 }
 
@@ -88,16 +82,16 @@ func job(source location.Location, at storage.TID) transfer.Job {
 func (s *site) mustStage(source location.Location, at storage.TID) transfer.Result {
 	s.t.Helper()
 	result, err := s.Stage(s.t.Context(), job(source, at))
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	return result
 }
 
 func (s *site) restore(source location.Location, at storage.TID) (saved string) {
 	s.t.Helper()
 	s.mustStage(source, at)
-	check(s.t, s.db.Close())
+	testutil.Must(s.t, s.db.Close())
 	saved, err := s.Install(s.t.Context())
-	check(s.t, err)
+	testutil.Must(s.t, err)
 	s.open()
 	return saved
 }
@@ -106,12 +100,12 @@ func (s *site) restore(source location.Location, at storage.TID) (saved string) 
 func contents(t *testing.T, l location.Location) (text string) {
 	t.Helper()
 	db, err := l.Open(t.Context(), false)
-	check(t, err)
+	testutil.Must(t, err)
 	defer db.Close()
 	for txn, err := range db.Iterate(t.Context(), 0, storage.MaxTID) {
-		check(t, err)
+		testutil.Must(t, err)
 		sum, err := compare.Summarize(t.Context(), txn)
-		check(t, err)
+		testutil.Must(t, err)
 		text += fmt.Sprintf("%v %x\n", sum.TID, sum.Digest)
 	}
 	return text
@@ -133,14 +127,14 @@ func TestStagingLeavesARunningBackendAlone(t *testing.T) {
 		t.Errorf("result: %+v", result)
 	}
 	_, err := placement.Check(placement.Request{Resync: true}, s.Path, s.BlobDir)
-	check(t, err)
-	check(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
+	testutil.Must(t, err)
+	testutil.Must(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
 	_, err = s.Install(ctx)
 	wantError(t, err, "is locked")
 	s.add(1)
-	check(t, s.db.Close())
+	testutil.Must(t, s.db.Close())
 	_, err = s.Install(ctx)
-	check(t, err)
+	testutil.Must(t, err)
 	wantContents(t, s.live(), want)
 }
 
@@ -148,9 +142,9 @@ func TestArchiveIsRestoredIntoMissingDirectories(t *testing.T) {
 	ctx, source, dir := t.Context(), newSite(t), t.TempDir()
 	at, store := source.add(2), location.Location{Kind: location.Archive, Target: t.TempDir()}
 	_, err := archive.Init(ctx, archive.Dir(store.Target), archive.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	_, err = transfer.Run(ctx, transfer.Job{Source: source.live(), Dest: store, Progress: func(transfer.Result) {}, Warn: func(string) {}})
-	check(t, err)
+	testutil.Must(t, err)
 	s := newSite(t)
 	s.Backend = Backend{Path: filepath.Join(dir, "var", "db", "Data.fs"), BlobDir: filepath.Join(dir, "var", "blobs")}
 	s.restore(store, at)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -72,9 +73,7 @@ func withParentPointer() records { return records{folder: record("folder", page,
 
 func (s *site) check(err error) {
 	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
+	testutil.Must(s, err)
 }
 
 func (s *site) commit(r records) storage.TID { return storagetest.Commit(s.T, s.live, r) }

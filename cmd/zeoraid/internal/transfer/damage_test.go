@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -17,7 +18,7 @@ func TestCopiesCarryTheDamageMark(t *testing.T) {
 	dir := t.TempDir()
 	from, store := file(dir, "db"), archive.Dir(filepath.Join(dir, "archive"))
 	_, err := archive.Init(t.Context(), store, archive.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	source := create(t, from)
 	tid := put(t, source, 0, "root") + 1
 	storagetest.Transact(t, source, storage.Meta{TID: tid, Extension: checksum.MarkDamaged(uint64(tid), nil)}, func(txn storage.Txn) error {

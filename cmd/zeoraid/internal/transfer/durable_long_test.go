@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -26,7 +27,7 @@ func TestCopyIsDurableBeforeItsNameAndItsNameBeforeThePartialFileGoes(t *testing
 		storagetest.Commit(t, db, map[storage.OID]string{2: storagetest.Pickled("later")})
 		disk.Watch(dir)
 		_, err := Run(t.Context(), job)
-		check(t, err)
+		testutil.Must(t, err)
 		disk.WantOrder("write copy.fs.restored", "create copy.fs", "remove copy.fs.partial")
 		disk.WantOrder("create copy.fs.restored", "create copy.fs")
 		disk.WantDurable()
@@ -38,13 +39,13 @@ func TestNotesOfAPartialFileAreDurable(t *testing.T) {
 	fsynctest.Run(t, func(disk *fsynctest.Disk) {
 		dir := t.TempDir()
 		c := &copier{unfinished: &newFile{path: filepath.Join(dir, "copy.fs"), blobDir: filepath.Join(dir, "blobs")}}
-		check(t, os.Mkdir(c.unfinished.blobDir, 0o700))
+		testutil.Must(t, os.Mkdir(c.unfinished.blobDir, 0o700))
 		disk.Watch(dir)
-		check(t, c.unfinished.noteMissing(compare.BlobID{OID: 1, TID: 1}))
+		testutil.Must(t, c.unfinished.noteMissing(compare.BlobID{OID: 1, TID: 1}))
 		disk.WantDurable()
 		for _, c.NoBlobs = range []bool{true, false} {
 			disk.Watch(dir)
-			check(t, c.checkSameOmission(0))
+			testutil.Must(t, c.checkSameOmission(0))
 			disk.WantDurable()
 		}
 	})

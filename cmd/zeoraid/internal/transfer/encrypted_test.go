@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -21,7 +22,7 @@ func encryptedDatabase(t *testing.T, l location.Location) (_ *filestorage.Storag
 		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(".esecret"), strings.NewReader("a contract"))
 	})
 	blobPath, err := db.BlobPath(t.Context(), 1, tid)
-	check(t, err)
+	testutil.Must(t, err)
 	return db, blobPath
 }
 
@@ -30,7 +31,7 @@ func TestEncryptedBlobIsCopiedBetweenAllKindsOfLocation(t *testing.T) {
 	db, _ := encryptedDatabase(t, file(dir, "db"))
 	store := archive.Dir(filepath.Join(dir, "archive"))
 	_, err := archive.Init(t.Context(), store, archive.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	chain := []location.Location{
 		serve(t, db), {Kind: location.Archive, Target: store.Name()}, serve(t, create(t, file(dir, "served"))),
 		file(dir, "first"), file(dir, "second"),
@@ -49,7 +50,7 @@ func TestEncryptedBlobIsCopiedBetweenAllKindsOfLocation(t *testing.T) {
 func TestCopyReportsTheLostBlobOfAnEncryptedRecord(t *testing.T) {
 	dir := t.TempDir()
 	db, blob := encryptedDatabase(t, file(dir, "db"))
-	check(t, os.Remove(blob))
+	testutil.Must(t, os.Remove(blob))
 	for _, source := range []location.Location{file(dir, "db"), serve(t, db)} {
 		job := newJob(source, file(t.TempDir(), "copy"))
 		wantRefused(t, job, "is missing")
@@ -63,7 +64,7 @@ func TestCopyReportsTheLostBlobOfAnEncryptedRecord(t *testing.T) {
 func TestCopyWarnsWhenBlobsCannotBeDetermined(t *testing.T) {
 	dir := t.TempDir()
 	_, blob := encryptedDatabase(t, file(dir, "db"))
-	check(t, os.RemoveAll(filepath.Dir(blob)))
+	testutil.Must(t, os.RemoveAll(filepath.Dir(blob)))
 	for _, source := range []location.Location{file(dir, "db"), {Target: file(dir, "db").Target}} {
 		var warnings []string
 		job := newJob(source, file(t.TempDir(), "copy"))

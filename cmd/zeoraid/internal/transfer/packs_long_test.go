@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,22 +22,22 @@ func TestCommandAndLibraryDetectTheSamePacks(t *testing.T) {
 		lacks   bool
 	}{
 		{name: "source packed to the end of the copy", between: func(t *testing.T, source, _ *filestorage.Storage, last storage.TID) {
-			check(t, source.Pack(t.Context(), storage.PackOptions{Through: last}))
+			testutil.Must(t, source.Pack(t.Context(), storage.PackOptions{Through: last}))
 		}},
 		{name: "copy packed", between: func(t *testing.T, _, dest *filestorage.Storage, last storage.TID) {
-			check(t, dest.Pack(t.Context(), storage.PackOptions{Through: last}))
+			testutil.Must(t, dest.Pack(t.Context(), storage.PackOptions{Through: last}))
 		}},
 		{name: "change packed", warning: gap, between: func(t *testing.T, source, _ *filestorage.Storage, _ storage.TID) {
-			check(t, source.Pack(t.Context(), storage.PackOptions{Through: put(t, source, 1, "changed")}))
+			testutil.Must(t, source.Pack(t.Context(), storage.PackOptions{Through: put(t, source, 1, "changed")}))
 		}},
 		{name: "deletion packed", warning: gap, between: func(t *testing.T, source, _ *filestorage.Storage, _ storage.TID) {
 			deleteAndPack(t, source, 1)
 		}},
 		{name: "garbage collected in the source", warning: gap, between: func(t *testing.T, source, _ *filestorage.Storage, _ storage.TID) {
-			check(t, source.Pack(t.Context(), storage.PackOptions{Through: put(t, source, 0, "changed", 2), GC: true}))
+			testutil.Must(t, source.Pack(t.Context(), storage.PackOptions{Through: put(t, source, 0, "changed", 2), GC: true}))
 		}},
 		{name: "garbage collected in the copy", warning: "lacks objects", lacks: true, between: func(t *testing.T, _, dest *filestorage.Storage, last storage.TID) {
-			check(t, dest.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}))
+			testutil.Must(t, dest.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}))
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -49,7 +50,7 @@ func TestCommandAndLibraryDetectTheSamePacks(t *testing.T) {
 			job, warnings := newJob(serve(t, source), serve(t, dest)), ""
 			job.Warn = func(text string) { warnings += text }
 			_, err := Run(t.Context(), job)
-			check(t, err)
+			testutil.Must(t, err)
 			c.between(t, source, dest, last)
 			put(t, source, 3, "new")
 
@@ -61,23 +62,23 @@ func TestCommandAndLibraryDetectTheSamePacks(t *testing.T) {
 				put(t, source, 3, "newer")
 				job.Source, job.Dest = serve(t, source), serve(t, dest)
 				_, err = Run(t.Context(), job)
-				check(t, err)
+				testutil.Must(t, err)
 			}
 			if !strings.Contains(warnings, c.warning) || (warnings == "") != (c.warning == "") {
 				t.Errorf("the command warned %q, want %q", warnings, c.warning)
 			}
 			put(t, source, 4, "newest")
 			_, err = raidstorage.Copy(t.Context(), dest, source, raidstorage.CopyOptions{})
-			if check(t, err); !c.lacks {
+			if testutil.Must(t, err); !c.lacks {
 				wantSameObjects(t, dest, source)
 			}
 
 			byLibrary := create(t, file(dir, "library"))
 			_, err = raidstorage.Copy(t.Context(), byLibrary, dest, raidstorage.CopyOptions{})
-			check(t, err)
+			testutil.Must(t, err)
 			wantSameObjects(t, byLibrary, dest)
 			_, err = Run(t.Context(), newJob(serve(t, dest), file(dir, "command")))
-			check(t, err)
+			testutil.Must(t, err)
 			wantSameObjects(t, create(t, file(dir, "command")), dest)
 		})
 	}

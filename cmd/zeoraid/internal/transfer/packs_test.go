@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -24,8 +25,8 @@ func put(t *testing.T, s storage.Storage, oid storage.OID, text string, refs ...
 // deleteAndPack deletes an object, and packs the deletion away.
 func deleteAndPack(t *testing.T, s *filestorage.Storage, oid storage.OID) {
 	_, err := storage.Transact(t.Context(), s, storage.Meta{}, func(tx *storage.Tx) error { return tx.Delete(oid) })
-	check(t, err)
-	check(t, s.Pack(t.Context(), storage.PackOptions{Through: put(t, s, 0, "after the deletion")}))
+	testutil.Must(t, err)
+	testutil.Must(t, s.Pack(t.Context(), storage.PackOptions{Through: put(t, s, 0, "after the deletion")}))
 }
 
 func wantSameObjects(t *testing.T, got, want storage.Storage) {
@@ -34,7 +35,7 @@ func wantSameObjects(t *testing.T, got, want storage.Storage) {
 		all := map[storage.OID]string{}
 		for oid := range storage.OID(5) {
 			if rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID); !errtype.Is[*storage.NotFoundError](err) {
-				check(t, err)
+				testutil.Must(t, err)
 				all[oid] = string(rev.Data)
 			}
 		}
@@ -54,7 +55,7 @@ func TestResumedCopyDeletesWhatAPackHasRemoved(t *testing.T) {
 	interrupt(t, job)
 	deleteAndPack(t, source, 1)
 	_, err := Run(t.Context(), job)
-	check(t, err)
+	testutil.Must(t, err)
 	wantSameObjects(t, create(t, job.Dest), source)
 }
 
@@ -65,14 +66,14 @@ func TestOvertakenCopyDeletesWithoutAFreeTID(t *testing.T) {
 	put(t, source, 1, "one")
 	last := put(t, source, 2, "two")
 	_, err := Run(t.Context(), job)
-	check(t, err)
+	testutil.Must(t, err)
 	storagetest.Transact(t, source, storage.Meta{TID: last + 1}, func(txn storage.Txn) error {
 		return txn.Store(t.Context(), 3, 0, []byte(storagetest.Pickled("three")))
 	})
 	deleteAndPack(t, source, 1)
 	for range 2 { // the second run compares what the first has left
 		_, err = Run(t.Context(), job)
-		check(t, err)
+		testutil.Must(t, err)
 	}
 	wantSameObjects(t, create(t, job.Dest), source)
 }
@@ -105,7 +106,7 @@ func TestServerPackedInTheMiddleOfACopy(t *testing.T) {
 	put(t, source, 1, "deleted later")
 	middle := put(t, source, 2, "two")
 	_, err := storage.Transact(t.Context(), source, storage.Meta{}, func(tx *storage.Tx) error { return tx.Delete(1) })
-	check(t, err)
+	testutil.Must(t, err)
 	last := put(t, source, 0, "root")
 	pack := sync.OnceFunc(func() {
 		if err := source.Pack(t.Context(), storage.PackOptions{Through: last}); err != nil {
@@ -116,8 +117,8 @@ func TestServerPackedInTheMiddleOfACopy(t *testing.T) {
 	job.Warn = func(text string) { warnings += text }
 	// A real connection reads ahead, so the moment of the pack could not be chosen.
 	c := &copier{Job: job, source: overtaking{storage.Forwarder{Inner: source}, middle, pack}}
-	check(t, c.catchUp(t.Context()))
-	check(t, c.publish())
+	testutil.Must(t, c.catchUp(t.Context()))
+	testutil.Must(t, c.publish())
 	if wantSameObjects(t, create(t, job.Dest), source); !strings.Contains(warnings, "will lack part of the history") {
 		t.Errorf("warnings: %q", warnings)
 	}
@@ -156,12 +157,12 @@ func TestCopyTakesNoPartOfATransactionForTheWhole(t *testing.T) {
 			if kind == "archive" {
 				between := location.Location{Kind: location.Archive, Target: dir + "/archive"}
 				_, err := archive.Init(t.Context(), archive.Dir(between.Target), archive.Options{})
-				check(t, err)
+				testutil.Must(t, err)
 				jobs = []Job{newJob(job.Source, between), newJob(between, job.Dest)}
 			}
 			for _, job := range jobs {
 				_, err := Run(t.Context(), job)
-				check(t, err)
+				testutil.Must(t, err)
 			}
 			dest := create(t, job.Dest)
 			wantSameObjects(t, dest, source)

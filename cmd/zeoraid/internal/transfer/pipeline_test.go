@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -26,7 +27,7 @@ func TestFailedCommitEndsTheCopyWithoutAGap(t *testing.T) {
 		}))
 	}
 	obstacle := filepath.Join(job.Dest.BlobDir, blobdir.File(blobdir.Bushy, failing, tids[failing]))
-	job.Progress = func(Result) { check(t, os.MkdirAll(obstacle, 0o700)) }
+	job.Progress = func(Result) { testutil.Must(t, os.MkdirAll(obstacle, 0o700)) }
 	r, err := Run(t.Context(), job)
 	if err == nil || !strings.Contains(err.Error(), tids[failing].String()) || r.Transactions != failing || r.Last != tids[failing-1] {
 		t.Fatalf("the copy returned %+v, %v; want an error after %d transactions", r, err, failing)
@@ -53,9 +54,9 @@ func TestFailedBatchCountsNoneOfItsTransactions(t *testing.T) {
 	w := logcopy.NewBatchWriter(dest)
 	var log []stagedTxn
 	for txn, err := range source.Iterate(ctx, 0, storage.MaxTID) {
-		check(t, err)
+		testutil.Must(t, err)
 		staged, err := w.Stage(ctx, txn)
-		check(t, err)
+		testutil.Must(t, err)
 		log = append(log, stagedTxn{Staged: staged})
 	}
 	p := &pipeline{done: make(chan stagedTxn, total)}

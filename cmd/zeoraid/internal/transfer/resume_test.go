@@ -16,17 +16,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func file(dir, name string) location.Location {
 	return location.Location{Target: filepath.Join(dir, name+".fs"), Options: location.Options{BlobDir: filepath.Join(dir, name)}}
@@ -34,7 +28,7 @@ func file(dir, name string) location.Location {
 
 func create(t *testing.T, l location.Location) *filestorage.Storage {
 	s, err := filestorage.Open(t.Context(), l.Target, filestorage.Options{BlobDir: l.BlobDir})
-	check(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s
 }
@@ -56,18 +50,18 @@ func wantRefused(t *testing.T, job Job, text string) {
 func twoBases(t *testing.T, dir string) (_ location.Location, earlier storage.TID) {
 	db, store := create(t, file(dir, "db")), archive.Dir(filepath.Join(dir, "archive"))
 	_, err := archive.Init(t.Context(), store, archive.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	ar, err := archive.NewArchiver(store, archive.Config{})
-	check(t, err)
+	testutil.Must(t, err)
 	commit := func(oid storage.OID, text string) storage.TID {
 		return storagetest.Commit(t, db, map[storage.OID]string{oid: storagetest.Pickled(text)})
 	}
 	commit(1, "current at the earlier time")
 	commit(0, "root")
 	earlier = commit(2, "other")
-	check(t, ar.Sync(t.Context(), archive.Source{Storage: db, ID: "site"}))
-	check(t, db.Pack(t.Context(), storage.PackOptions{Through: commit(1, "replaced")}))
-	check(t, ar.Sync(t.Context(), archive.Source{Storage: db, ID: "site"}))
+	testutil.Must(t, ar.Sync(t.Context(), archive.Source{Storage: db, ID: "site"}))
+	testutil.Must(t, db.Pack(t.Context(), storage.PackOptions{Through: commit(1, "replaced")}))
+	testutil.Must(t, ar.Sync(t.Context(), archive.Source{Storage: db, ID: "site"}))
 	return location.Location{Kind: location.Archive, Target: store.Name()}, earlier
 }
 
@@ -87,13 +81,13 @@ func interrupt(t *testing.T, job Job) Result {
 // serve returns a ZEO server for s.
 func serve(t *testing.T, s storage.Storage) location.Location {
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
-	check(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { server.Close() })
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
+	testutil.Must(t, err)
 	go server.Serve(listener)
 	l, err := location.Parse(listener.Addr().String(), location.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	return l
 }
 
@@ -109,7 +103,7 @@ func TestInterruptedCopyToAServerIsNotContinuedFromAnotherBase(t *testing.T) {
 		t.Fatalf("the copy to an earlier time returned %+v, %v", r, err)
 	}
 	_, err := Run(t.Context(), latest)
-	check(t, err)
+	testutil.Must(t, err)
 	// Otherwise the server would offer the earlier state, without object 1.
 	if _, packed, err := compare.FirstFrom(t.Context(), dest, earlier, earlier); err != nil || !packed {
 		t.Errorf("the copy was continued from the unpacked base: %v", err)
@@ -118,7 +112,7 @@ func TestInterruptedCopyToAServerIsNotContinuedFromAnotherBase(t *testing.T) {
 	past.Dest = serve(t, create(t, file(dir, "other")))
 	interrupt(t, past)
 	_, err = Run(t.Context(), past)
-	check(t, err)
+	testutil.Must(t, err)
 }
 
 func TestResumedCopyComparesWhatWasCopiedEarlier(t *testing.T) {
@@ -136,15 +130,15 @@ func TestResumedCopyComparesWhatWasCopiedEarlier(t *testing.T) {
 			}
 			interrupt(t, job)
 			blob := filepath.Join(blobDir, blobdir.File(blobdir.Bushy, 1, tid))
-			check(t, os.Remove(blob))
+			testutil.Must(t, os.Remove(blob))
 			var want error
 			missing := int64(1)
 			if strings.HasSuffix(name, "changed") {
-				check(t, os.WriteFile(blob, []byte("broken"), 0o600))
+				testutil.Must(t, os.WriteFile(blob, []byte("broken"), 0o600))
 				want, missing = ErrDiffers, 0
 			}
 			if name == "server changed" { // a server with checksums would refuse the blob
-				check(t, os.Truncate(filepath.Join(dir, "copy.fs"+blobdir.SumsSuffix), 0))
+				testutil.Must(t, os.Truncate(filepath.Join(dir, "copy.fs"+blobdir.SumsSuffix), 0))
 			}
 			if name == "file lost" { // it is copied again
 				missing = 0
@@ -172,7 +166,7 @@ func TestInterruptedRestoreIsNotContinuedFromAnotherBase(t *testing.T) {
 	past.At.TID = earlier
 	wantRefused(t, past, "was packed to")
 	_, err := Run(t.Context(), latest)
-	check(t, err)
+	testutil.Must(t, err)
 	if left, _ := filepath.Glob(latest.Dest.Target + ".partial*"); len(left) > 0 {
 		t.Errorf("the restore has left %q", left)
 	}
@@ -186,7 +180,7 @@ func TestCopyThatDiffersIsNotPublishedByTheNextAttempt(t *testing.T) {
 	})
 	job.Progress = func(r Result) {
 		if blob := filepath.Join(job.Dest.BlobDir, blobdir.File(blobdir.Bushy, 0, tid)); !r.Comparing {
-			check(t, errors.Join(os.Remove(blob), os.WriteFile(blob, []byte("broken"), 0o600)))
+			testutil.Must(t, errors.Join(os.Remove(blob), os.WriteFile(blob, []byte("broken"), 0o600)))
 		}
 	}
 	if _, err := Run(t.Context(), job); !errors.Is(err, ErrDiffers) {
@@ -194,10 +188,10 @@ func TestCopyThatDiffersIsNotPublishedByTheNextAttempt(t *testing.T) {
 	}
 	wantRefused(t, job, "failed its comparison")
 
-	check(t, errors.Join(os.Remove(job.Dest.Target+".partial"), os.RemoveAll(job.Dest.BlobDir)))
+	testutil.Must(t, errors.Join(os.Remove(job.Dest.Target+".partial"), os.RemoveAll(job.Dest.BlobDir)))
 	job.Progress = func(Result) {}
 	_, err := Run(t.Context(), job)
-	check(t, err)
+	testutil.Must(t, err)
 }
 
 func TestRepeatedCopyAcceptsAPackOfEitherSide(t *testing.T) {
@@ -214,9 +208,9 @@ func TestRepeatedCopyAcceptsAPackOfEitherSide(t *testing.T) {
 			garbage := commit(9, "unreachable")
 			commit(0, "later")
 			_, err := Run(t.Context(), job)
-			check(t, err)
+			testutil.Must(t, err)
 			packed := map[string]*filestorage.Storage{"source": db, "destination": dest}[name]
-			check(t, packed.Pack(t.Context(), storage.PackOptions{Through: garbage, GC: true}))
+			testutil.Must(t, packed.Pack(t.Context(), storage.PackOptions{Through: garbage, GC: true}))
 			commit(0, "new")
 			if r, err := Run(t.Context(), job); err != nil || r.Transactions != 1 {
 				t.Errorf("the second copy returned %+v, %v", r, err)
@@ -239,10 +233,10 @@ func TestResumedCopyNoticesTheMissingBlobOfAnEncryptedRecord(t *testing.T) {
 			storagetest.Commit(t, db, map[storage.OID]string{0: ".eroot"})
 			blob := filepath.Join(dir, side, blobdir.File(blobdir.Bushy, 1, tid))
 			if side == "db" {
-				check(t, os.Remove(blob))
+				testutil.Must(t, os.Remove(blob))
 			}
 			if interrupt(t, job); side == "copy" {
-				check(t, os.RemoveAll(filepath.Dir(blob)))
+				testutil.Must(t, os.RemoveAll(filepath.Dir(blob)))
 			}
 			r, err := Run(t.Context(), job)
 			if _, lost := os.Stat(blob); err != nil || (r.MissingBlobs == 1) != (side == "db") || (lost != nil) != (side == "db") {

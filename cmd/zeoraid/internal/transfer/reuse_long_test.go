@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // Without rule B15: A diverged staging file passes for the original, or a backup without blobs
@@ -26,9 +27,9 @@ func TestRefreshReusesOnlyTheBlobsThatAreRight(t *testing.T) {
 		replaceFile(t, s.path("old", 1), blobText(1)[1:])
 		replaceFile(t, s.path("old", 2), blobText(2)+"c")
 		replaceFile(t, s.path("old", 3), blobText(4))
-		check(t, errors.Join(os.Remove(s.path("old", 4)), os.Mkdir(s.path("old", 4), 0o777)))
+		testutil.Must(t, errors.Join(os.Remove(s.path("old", 4)), os.Mkdir(s.path("old", 4), 0o777)))
 		replaceFile(t, filepath.Join(old, blobdir.File(blobdir.Lawn, 5, s.tids[5])), blobText(5))
-		check(t, os.Remove(s.path("old", 5)))
+		testutil.Must(t, os.Remove(s.path("old", 5)))
 		stray := blobdir.File(blobdir.Bushy, 6, s.tids[7])
 		replaceFile(t, filepath.Join(old, stray), "only in staging")
 		s.add(t, 1)
@@ -42,7 +43,7 @@ func TestRefreshReusesOnlyTheBlobsThatAreRight(t *testing.T) {
 		if osfile.Exists(filepath.Join(s.dir, "new", stray)) || !maps.Equal(before, describeTree(t, old)) {
 			t.Error("the new directory has a stray blob, or the old one has changed")
 		}
-		check(t, os.RemoveAll(old))
+		testutil.Must(t, os.RemoveAll(old))
 		s.wantBlobs(t, "new")
 
 		if r := mustRun(t, s.refresh("new", "newer")); r.ReusedBlobs != 9 || r.TransferredBytes != 0 {
@@ -62,7 +63,7 @@ func TestCopyWithoutBlobsReadsNoneAndNeverPassesForComplete(t *testing.T) {
 				interrupt(t, bare)
 				wantRefused(t, s.job("bare"), "was started with -no-blobs")
 				wantRefused(t, s.refresh("db", "bare"), "was started with -no-blobs")
-				check(t, os.Remove(bare.Dest.Target+".partial.digests")) // so the source is compared
+				testutil.Must(t, os.Remove(bare.Dest.Target+".partial.digests")) // so the source is compared
 				r := mustRun(t, bare)
 				if r.Last != s.tids[2] || r.Blobs+r.MissingBlobs != 0 || r.BlobsUnknown {
 					t.Errorf("the copy returned %+v", r)
@@ -83,7 +84,7 @@ func TestCopyWithoutBlobsReadsNoneAndNeverPassesForComplete(t *testing.T) {
 				bare.Dest = file(s.dir, "full")
 				wantRefused(t, bare, "was started without -no-blobs")
 
-				check(t, errors.Join(os.RemoveAll(filepath.Join(s.dir, "db", "0x00")), os.RemoveAll(filepath.Join(s.dir, "archive", "blobs"))))
+				testutil.Must(t, errors.Join(os.RemoveAll(filepath.Join(s.dir, "db", "0x00")), os.RemoveAll(filepath.Join(s.dir, "archive", "blobs"))))
 				bare.Dest, bare.Source.BlobDir = file(s.dir, "lost"), filepath.Join(s.dir, "absent")
 				mustRun(t, bare)
 			})

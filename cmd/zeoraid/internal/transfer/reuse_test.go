@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -53,18 +54,18 @@ func newBlobSite(t *testing.T, kind location.Kind, record string, blobs int) *bl
 	switch kind {
 	case location.Server:
 		server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s.db}})
-		check(t, err)
+		testutil.Must(t, err)
 		t.Cleanup(func() { server.Close() })
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		check(t, err)
+		testutil.Must(t, err)
 		go server.Serve(countingListener{listener, &s.sent})
 		s.source = location.Location{Kind: kind, Target: listener.Addr().String()}
 	case location.Archive:
 		store := archive.Dir(filepath.Join(s.dir, "archive"))
 		_, err := archive.Init(t.Context(), store, archive.Options{})
-		check(t, err)
+		testutil.Must(t, err)
 		s.archiver, err = archive.NewArchiver(store, archive.Config{})
-		check(t, err)
+		testutil.Must(t, err)
 		s.source = location.Location{Kind: kind, Target: store.Name()}
 	}
 	s.add(t, blobs)
@@ -97,7 +98,7 @@ func (s *blobSite) add(t *testing.T, blobs int) {
 	var db storage.Storage = s.db
 	if s.source.Kind == location.Server { // which does not notice commits that bypass it
 		client, err := s.source.Open(t.Context(), true)
-		check(t, err)
+		testutil.Must(t, err)
 		defer client.Close()
 		db = client
 	}
@@ -108,7 +109,7 @@ func (s *blobSite) add(t *testing.T, blobs int) {
 		}))
 	}
 	if s.archiver != nil {
-		check(t, s.archiver.Sync(t.Context(), archive.Source{Storage: s.db, ID: "site"}))
+		testutil.Must(t, s.archiver.Sync(t.Context(), archive.Source{Storage: s.db, ID: "site"}))
 	}
 }
 
@@ -147,18 +148,18 @@ func (s *blobSite) wantSent(t *testing.T, blobs int64) {
 func mustRun(t *testing.T, job Job) Result {
 	t.Helper()
 	r, err := Run(t.Context(), job)
-	check(t, err)
+	testutil.Must(t, err)
 	return r
 }
 
 func replaceFile(t *testing.T, path, text string) {
-	check(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o777), remove(path), os.WriteFile(path, []byte(text), 0o444)))
+	testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o777), remove(path), os.WriteFile(path, []byte(text), 0o444)))
 }
 
 // describeTree returns the names, modes, times and contents below dir.
 func describeTree(t *testing.T, dir string) map[string]string {
 	tree := make(map[string]string)
-	check(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
+	testutil.Must(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
 		info, err := os.Lstat(path)
 		if content, _ := os.ReadFile(path); err == nil {
 			tree[path] = fmt.Sprint(info.Mode(), info.ModTime(), string(content))
@@ -172,7 +173,7 @@ func TestBlobsFromAnotherServerAreNotReused(t *testing.T) {
 	s := newBlobSite(t, location.Server, plainBlobRecord, 1)
 	mustRun(t, s.job("other"))
 	replaceFile(t, s.path("other", 0), blobText(1))
-	check(t, os.Remove(filepath.Join(s.dir, "other.fs"+blobdir.SumsSuffix))) // or the server would refuse that blob
+	testutil.Must(t, os.Remove(filepath.Join(s.dir, "other.fs"+blobdir.SumsSuffix))) // or the server would refuse that blob
 	mustRun(t, newJob(serve(t, create(t, file(s.dir, "other"))), file(s.dir, "old")))
 	if r := mustRun(t, s.refresh("old", "new")); r.ReusedBlobs != 0 {
 		t.Errorf("the refresh returned %+v", r)
@@ -189,25 +190,25 @@ func TestBlobsFromAnotherServerAreNotReused(t *testing.T) {
 func TestReusedBlobIsHardLinkedOnlyIfNeitherCopyCanHarmIt(t *testing.T) {
 	s := newBlobSite(t, location.File, plainBlobRecord, 4)
 	for n, mode := range []fs.FileMode{0o444, 0o644, 0o400, 0o444} {
-		check(t, os.Chmod(s.path("db", n), mode))
+		testutil.Must(t, os.Chmod(s.path("db", n), mode))
 	}
 	moved := filepath.Join(s.dir, "moved")
-	check(t, errors.Join(os.Rename(s.path("db", 3), moved), os.Symlink(moved, s.path("db", 3))))
+	testutil.Must(t, errors.Join(os.Rename(s.path("db", 3), moved), os.Symlink(moved, s.path("db", 3))))
 	dest := create(t, file(s.dir, "new"))
 	// New blobs take their read permissions from these directories, whatever the umask is.
 	for n, mode := range []fs.FileMode{0o755, 0o755, 0o700, 0o755} {
 		dir := filepath.Dir(s.path("new", n))
-		check(t, errors.Join(os.MkdirAll(dir, mode), os.Chmod(dir, mode)))
+		testutil.Must(t, errors.Join(os.MkdirAll(dir, mode), os.Chmod(dir, mode)))
 	}
 	c := &copier{Job: s.job("new"), source: s.db, dest: dest, reusable: newReusable(s.source.BlobDir)}
 	before := describeTree(t, s.source.BlobDir)
-	check(t, c.appendRange(t.Context(), 0, s.tids[3]))
+	testutil.Must(t, c.appendRange(t.Context(), 0, s.tids[3]))
 
 	probe, errProbe := os.Create(filepath.Join(s.dir, "probe"))
 	original, errOriginal := os.Open(moved)
-	check(t, errors.Join(errProbe, errOriginal))
+	testutil.Must(t, errors.Join(errProbe, errOriginal))
 	reflinks := osfile.Reflink(probe, original) == nil
-	check(t, errors.Join(probe.Close(), original.Close()))
+	testutil.Must(t, errors.Join(probe.Close(), original.Close()))
 	for n := range s.tids {
 		if linked := sameFile(s.path("db", n), s.path("new", n)); linked != (n == 0 && !reflinks) {
 			t.Errorf("blob %d is linked: %v", n, linked)
@@ -254,7 +255,7 @@ func TestCompleteCopyIntoTheDirectoryOfOneWithoutBlobsIsNotMarked(t *testing.T) 
 	bare := s.job("copy")
 	bare.NoBlobs = true
 	mustRun(t, bare)
-	check(t, os.Remove(bare.Dest.Target))
+	testutil.Must(t, os.Remove(bare.Dest.Target))
 	mustRun(t, s.job("copy"))
 	mustRun(t, newJob(bare.Dest, file(s.dir, "second")))
 	s.wantBlobs(t, "second")

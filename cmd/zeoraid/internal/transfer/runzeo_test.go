@@ -7,6 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/testkit/runzeofile"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestBlobWithTwoRecordsCountsOnce(t *testing.T) {
@@ -16,7 +17,7 @@ func TestBlobWithTwoRecordsCountsOnce(t *testing.T) {
 	runzeofile.Write(t, source.Target, source.BlobDir)
 	store := archive.Dir(filepath.Join(dir, "archive"))
 	_, err := archive.Init(t.Context(), store, archive.Options{})
-	check(t, err)
+	testutil.Must(t, err)
 	archived := location.Location{Kind: location.Archive, Target: store.Name()}
 	for _, job := range []Job{newJob(source, file(dir, "copy")), newJob(source, archived), newJob(archived, file(dir, "restored"))} {
 		if r, err := Run(t.Context(), job); err != nil || r.Blobs != 2 || r.Bytes < size || r.Bytes > size+1000 {

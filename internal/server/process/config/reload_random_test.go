@@ -138,9 +138,8 @@ func newTwin(t *testing.T, f *editedFile) *twin {
 }
 
 func (w *twin) must(err error) {
-	if w.Helper(); err != nil {
-		w.Fatal(err)
-	}
+	w.Helper()
+	testutil.Must(w, err)
 }
 
 func (w *twin) load(f *editedFile) *config.Config {

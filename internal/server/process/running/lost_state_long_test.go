@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/server/process/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // twoDisks is a standalone server whose backends first and second have a directory each.
@@ -33,9 +34,8 @@ func newTwoDisks(t *testing.T) twoDisks {
 }
 
 func (d twoDisks) must(errs ...error) {
-	if d.Helper(); errors.Join(errs...) != nil {
-		d.Fatal(errs)
-	}
+	d.Helper()
+	testutil.Must(d, errs...)
 }
 
 func (d twoDisks) backend(name, more string) string { return file(d.dir+"/"+name, name, more) }

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // editedSite is a server whose file has its sections in another order whenever it is written.
@@ -32,9 +33,7 @@ func newEditedSite(t *testing.T, cluster bool) *editedSite {
 
 func (s *editedSite) must(err error) {
 	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
+	testutil.Must(s, err)
 }
 
 func (s *editedSite) shuffled(sections ...string) string {

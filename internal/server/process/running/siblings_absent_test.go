@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -35,9 +36,8 @@ func durableMirror(name string) string {
 }
 
 func (r *restarts) must(err error) {
-	if r.Helper(); err != nil {
-		r.Fatal(err)
-	}
+	r.Helper()
+	testutil.Must(r, err)
 }
 
 func (r *restarts) restart(meanwhile func(), others ...string) {

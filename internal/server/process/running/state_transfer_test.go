@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/state/migrate"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -83,9 +84,8 @@ func asMirror(dir string) string {
 }
 
 func (c *conversion) must(err error) {
-	if c.Helper(); err != nil {
-		c.Fatal(err)
-	}
+	c.Helper()
+	testutil.Must(c, err)
 }
 
 // serveSingle and lead call use with the open mirror.
