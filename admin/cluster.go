@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
-	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/setup/diagnosis"
+	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )

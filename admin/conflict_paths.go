@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/inspect/usage"
+	"github.com/zeoraid/raidstorage/internal/server/reports/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

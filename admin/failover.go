@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/mirror/succession"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/succession"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 

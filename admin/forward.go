@@ -14,7 +14,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 )
 
 // forwardedByHeader names the host that has forwarded a request. Such a request is not forwarded

@@ -6,7 +6,7 @@ import (
 	"io"
 	"net/http"
 
-	"github.com/zeoraid/raidstorage/internal/setup/serverid"
+	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 )
 
 const identityPath = "/identity"

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/packsize"
+	"github.com/zeoraid/raidstorage/internal/server/process/packsize"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -8,7 +8,7 @@ import (
 	"net/url"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
-	"github.com/zeoraid/raidstorage/internal/inspect/unlinked"
+	"github.com/zeoraid/raidstorage/internal/server/reports/unlinked"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )

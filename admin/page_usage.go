@@ -5,7 +5,7 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/inspect/usage"
+	"github.com/zeoraid/raidstorage/internal/server/reports/usage"
 )
 
 // Rows of the tables on the page. The command and the JSON have all.

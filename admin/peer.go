@@ -22,7 +22,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 )
 
 // callerHeader holds a [forwardedCall] as JSON. It counts only on a connection from another host.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
-	"github.com/zeoraid/raidstorage/internal/setup/serverid"
+	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"

@@ -7,7 +7,7 @@
 //
 // The types of the sections are aliases. To list the fields and methods of one, run for example:
 //
-//	go doc github.com/zeoraid/raidstorage/internal/server/process/config.Mirror
+//	go doc github.com/zeoraid/raidstorage/internal/server/config.Mirror
 //
 // An existing ZEO server's file can be used as it is. The line syntax, %define, %include,
 // $(ENVIRONMENT) and the datatypes follow ZConfig 4.3, and the sections follow ZEO 6.3 and ZODB 6.5.

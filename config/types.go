@@ -1,8 +1,8 @@
 package config
 
 import (
-	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
-	parsed "github.com/zeoraid/raidstorage/internal/server/process/config"
+	parsed "github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 )
 
 // Server is the <zeo> section. It has these methods:

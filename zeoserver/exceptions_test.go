@@ -176,7 +176,7 @@ func TestEveryExceptionIsListed(t *testing.T) {
 		}
 	})
 	listed := exceptionForms(t, constructors, []string{"exceptions_test.go"})
-	sent := exceptionForms(t, constructors, append(sources(t, "."), sources(t, "../internal/zeo/gateway")...))
+	sent := exceptionForms(t, constructors, append(sources(t, "."), sources(t, "../internal/server/hosts/gateway")...))
 	if !sent["zeowire.ReadConflictError"] {
 		t.Fatalf("the search has missed a known exception, and found only %v", sent)
 	}

@@ -17,10 +17,10 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/conffile"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
-	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/server/setup/conffile"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )

@@ -15,11 +15,11 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
-	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 

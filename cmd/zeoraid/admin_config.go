@@ -10,9 +10,9 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
-	"github.com/zeoraid/raidstorage/internal/setup/serverid"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
+	"github.com/zeoraid/raidstorage/internal/server/reports/loadgen"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 )
 
 type benchFlags struct {

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )

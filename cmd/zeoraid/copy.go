@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/transfer"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"

@@ -12,10 +12,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/base/advice"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
+	"github.com/zeoraid/raidstorage/internal/server/setup/advice"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 

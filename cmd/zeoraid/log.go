@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
-	"github.com/zeoraid/raidstorage/internal/inspect/unlinked"
+	"github.com/zeoraid/raidstorage/internal/server/reports/txnlog"
+	"github.com/zeoraid/raidstorage/internal/server/reports/unlinked"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )

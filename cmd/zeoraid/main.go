@@ -19,11 +19,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/process/member"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
 

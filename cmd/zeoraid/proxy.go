@@ -11,14 +11,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
-	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
 )
 
 // loopback is the default host of an address, because a proxy serves the applications on its own

@@ -9,12 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/decision"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/restore"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/transfer"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )

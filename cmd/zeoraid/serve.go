@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/process/member"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 )
 

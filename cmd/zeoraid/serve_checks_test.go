@@ -15,8 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
-	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

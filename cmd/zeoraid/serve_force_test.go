@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 )
 
 // A restore of one database must not roll back another whose backends have the same names.

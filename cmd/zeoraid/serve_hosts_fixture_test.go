@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 )
 

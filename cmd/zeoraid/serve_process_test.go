@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 )
 
 // runzeoFlags are the flags of runzeo, which override the configuration file.

@@ -15,9 +15,9 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 )
 
 // configHelp follows locationHelp in a command with [sourceFlags].

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

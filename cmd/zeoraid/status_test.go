@@ -15,8 +15,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/setup/diagnosis"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )

@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/subtree"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/subtree"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/transfer"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"

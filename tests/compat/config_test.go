@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

@@ -15,7 +15,7 @@ func TestJSON(t *testing.T) {
 	t.Parallel()
 	var now []string
 	for _, pkg := range checked(t) {
-		if short(pkg) != "internal/hosts/etcd" { // its types mirror etcd's API; TestClusterState covers what it stores
+		if short(pkg) != "internal/server/hosts/etcd" { // its types mirror etcd's API; TestClusterState covers what it stores
 			now = append(now, objects(pkg)...)
 		}
 	}

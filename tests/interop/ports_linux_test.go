@@ -16,8 +16,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
-	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

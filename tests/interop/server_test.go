@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/gateway"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
+	"github.com/zeoraid/raidstorage/internal/server/reports/loadgen"
 )
 
 // TestSpeedOfEmbeddedCommits compares the commit throughput of three hosts with embedded etcd with that of

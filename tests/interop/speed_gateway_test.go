@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
+	"github.com/zeoraid/raidstorage/internal/server/reports/loadgen"
 )
 
 // TestSpeedOfAStandby compares loads and commits at a standby with those at the leader.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
+	"github.com/zeoraid/raidstorage/internal/server/reports/loadgen"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )

@@ -163,7 +163,7 @@ func TestKeysOfThePages(t *testing.T) {
 	readers := []string{"boolean", "bytes", "duration", "integer", "key", "optionalDirPath", "path", "read", "storagePath", "text"}
 	n := 0
 	for _, file := range []string{"build.go", "build_storage.go", "build_mirror.go", "build_backup.go", "build_cluster.go", "cluster_secret.go", "mirror.go"} {
-		for _, m := range key.FindAllStringSubmatch(read(t, "internal/server/process/config/"+file), -1) {
+		for _, m := range key.FindAllStringSubmatch(read(t, "internal/server/config/"+file), -1) {
 			if !slices.Contains(readers, m[1]) {
 				continue
 			}

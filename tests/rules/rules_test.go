@@ -25,7 +25,7 @@ func mayImport(from, to string) bool {
 		return false
 	case in(to, "internal/testkit", "tests", "filestorage/internal/logtest"): // not for the product
 		return in(from, "internal/testkit", "tests", "filestorage/internal/logtest")
-	case in(from, "config", "admin", "cmd", "examples", "internal/server", "internal/setup/archiveurl"): // these compose the other packages
+	case in(from, "config", "admin", "cmd", "examples", "internal/server", "internal/server/setup/archiveurl"): // these compose the other packages
 		return true
 	case from == "internal/testkit/configtest": // it opens and serves configurations
 		return true
@@ -37,22 +37,22 @@ func mayImport(from, to string) bool {
 		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon", "internal/format/checksum")
 	case to == "storage":
 		return true
-	case from == "internal/hosts/remote" && (to == "" || to == "internal/hosts/cluster"): // it exports and dials plain storages
+	case from == "internal/server/hosts/remote" && (to == "" || to == "internal/server/hosts/cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "metrics", "internal/mirror/promstatus", "internal/mirror/autopack", "internal/mirror/succession", "internal/state/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
+		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "metrics", "internal/mirror/promstatus", "internal/server/process/autopack", "internal/server/hosts/succession", "internal/server/restoring/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/server/reports/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/hosts", "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "filestorage/internal"):
 		return in(from, "filestorage")
 	case in(to, "internal/hosts"):
-		return in(from, "internal/hosts", "internal/state/migrate", "internal/testkit/clustertest", "internal/testkit/lineartest")
+		return in(from, "internal/hosts", "internal/server/restoring/migrate", "internal/testkit/clustertest", "internal/testkit/lineartest")
 	case in(to, "internal"):
 		return true
 	case to == "zodb":
 		return in(from, "internal/inspect", "kv")
 	case to == "archive": // stores implement its interface, it holds the consistent points, and it has metrics
-		return in(from, "archive", "metrics", "internal/multidb/consistent")
+		return in(from, "archive", "metrics", "internal/server/restoring/consistent")
 	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
 		return to == "storagetest"
 	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
@@ -62,7 +62,7 @@ func mayImport(from, to string) bool {
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
-		return in(from, "internal/hosts", "door", "internal/zeo/gateway")
+		return in(from, "internal/hosts", "door", "internal/server/hosts/gateway")
 	}
 	return in(from, "storagetest", "internal/testkit/mirrorfixture") && in(to, "memstorage", "storagetest")
 }
@@ -90,13 +90,13 @@ func mayImportModule(from, path string) bool {
 		return from == "cmd/zeoraid"
 	}
 	if path == "github.com/cespare/xxhash/v2" { // the metrics link it anyway
-		return from == "cmd/zeoraid/internal/transfer"
+		return from == "internal/server/restoring/transfer"
 	}
 	if strings.HasPrefix(path, "github.com/coreos/go-systemd/") {
 		return strings.HasPrefix(from, "cmd/zeoraid")
 	}
 	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "golang.org/x/net/dns/", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
-		return from == "cmd/zeoraid/internal/member" // no library can import it
+		return from == "internal/server/process/member" // no library can import it
 	}
 	if path == "go.uber.org/goleak" {
 		return from == "internal/testkit/testutil"
@@ -108,37 +108,37 @@ func mayImportModule(from, path string) bool {
 func TestImportTable(t *testing.T) {
 	t.Parallel()
 	tests := map[string]bool{ // importer, imported
-		" memstorage":                                  false,
-		" internal/format/pickleref":                   false,
-		" internal/mirror/compare":                     true,
-		"internal/mirror/compare ":                     false,
-		"memstorage ":                                  false,
-		"memstorage storage":                           true,
-		"zeoserver ":                                   false,
-		"storage ":                                     false,
-		"storage internal/zeo/zeowire":                 false,
-		"memstorage internal/format/pickleref":         true,
-		"memstorage filestorage":                       false,
-		"filestorage storagetest":                      false,
-		"internal/zeo/zeowire ":                        false,
-		"internal/zeo/zeowire memstorage":              false,
-		"config internal/testkit/mirrorfixture":        false,
-		"internal/testkit/mirrorfixture memstorage":    true,
-		"config internal/testkit/testutil":             false,
-		"storagetest internal/testkit/testutil":        false,
-		"internal/testkit/testutil storage":            false,
-		"zeoserver examples/wrap":                      false,
-		"config filestorage":                           true,
-		"cmd/zeoraid config":                           true,
-		"cmd/zeoraid cmd/zeoraid/internal":             true,
-		"config cmd/zeoraid":                           false,
-		"internal/hosts/cluster zeoserver":             true,
-		"internal/hosts/cluster filestorage":           false,
-		"examples/wrap memstorage":                     true,
-		"internal/hosts/etcd internal/hosts/cluster":   true,
-		"config internal/hosts/cluster":                true,
-		"internal/hosts/remote internal/hosts/cluster": false,
-		"zeoclient internal/hosts/cluster":             false,
+		" memstorage":                                                false,
+		" internal/format/pickleref":                                 false,
+		" internal/mirror/compare":                                   true,
+		"internal/mirror/compare ":                                   false,
+		"memstorage ":                                                false,
+		"memstorage storage":                                         true,
+		"zeoserver ":                                                 false,
+		"storage ":                                                   false,
+		"storage internal/zeo/zeowire":                               false,
+		"memstorage internal/format/pickleref":                       true,
+		"memstorage filestorage":                                     false,
+		"filestorage storagetest":                                    false,
+		"internal/zeo/zeowire ":                                      false,
+		"internal/zeo/zeowire memstorage":                            false,
+		"config internal/testkit/mirrorfixture":                      false,
+		"internal/testkit/mirrorfixture memstorage":                  true,
+		"config internal/testkit/testutil":                           false,
+		"storagetest internal/testkit/testutil":                      false,
+		"internal/testkit/testutil storage":                          false,
+		"zeoserver examples/wrap":                                    false,
+		"config filestorage":                                         true,
+		"cmd/zeoraid config":                                         true,
+		"cmd/zeoraid cmd/zeoraid/internal":                           true,
+		"config cmd/zeoraid":                                         false,
+		"internal/server/hosts/cluster zeoserver":                    true,
+		"internal/server/hosts/cluster filestorage":                  false,
+		"examples/wrap memstorage":                                   true,
+		"internal/server/hosts/etcd internal/server/hosts/cluster":   true,
+		"config internal/server/hosts/cluster":                       true,
+		"internal/server/hosts/remote internal/server/hosts/cluster": false,
+		"zeoclient internal/server/hosts/cluster":                    false,
 	}
 	for pair, want := range tests {
 		from, to, _ := strings.Cut(pair, " ")
@@ -331,7 +331,7 @@ func inBubbles() []string {
 		"tests/mirrortests/backend_open_long_test.go", "tests/mirrortests/rewind_long_test.go",
 		"tests/mirrortests/rewind_sources_test.go",
 		"tests/mirrortests/role_spare_test.go", "tests/mirrortests/startup_select_restored_long_test.go",
-		"internal/mirror/autopack/autopack_long_test.go",
+		"internal/server/process/autopack/autopack_long_test.go",
 		"zeoclient/reconnect_test.go", "archive/unavailable_test.go"}
 }
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-const settingsPackage = "internal/server/process/config"
+const settingsPackage = "internal/server/config"
 
 // TestEverySettingIsUsedByTheServer finds a key that is parsed but never passed on. The keys of a
 // mirror have a stricter test in package config.
@@ -19,7 +19,7 @@ func TestEverySettingIsUsedByTheServer(t *testing.T) {
 	exempt := []string{"Server.EarlyVotes"} // documented to have no effect
 	used := make(map[string]bool)
 	var config *types.Package
-	for _, name := range []string{"cmd/zeoraid/internal/daemon", "internal/server/process/running", settingsPackage} {
+	for _, name := range []string{"internal/server/process/daemon", "internal/server/process/running", settingsPackage} {
 		fset, checked, selections := typeCheck(t, name)
 		config = checked
 		for expr, sel := range selections {

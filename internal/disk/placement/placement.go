@@ -7,7 +7,7 @@
 // [State] that it has found. The record stores the state of each backend that the mirror has
 // accepted, and a backend is held while its state differs from that in one of these two ways.
 //
-// Its tests are those of its users, mainly internal/hosts/cluster/hold_test.go and tests/mirrortests/backend_hold_test.go.
+// Its tests are those of its users, mainly internal/server/hosts/cluster/hold_test.go and tests/mirrortests/backend_hold_test.go.
 package placement
 
 import (

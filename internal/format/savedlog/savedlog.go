@@ -4,7 +4,7 @@
 //	Data.fs.trN.blobs  its blob directory, if it has blobs
 //	Data.fs.trN.note   its [Note]; older versions wrote none
 //
-// Its tests are those of its users, mainly cmd/zeoraid/internal/staging and cmd/zeoraid/restore_site_test.go.
+// Its tests are those of its users, mainly internal/server/restoring/staging and cmd/zeoraid/restore_site_test.go.
 package savedlog
 
 import (

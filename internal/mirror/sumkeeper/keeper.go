@@ -22,7 +22,7 @@
 // Only an operator can have them replaced, with -accept-damage: accept_blob.go in package verify, and
 // TestBlobWithoutAnIntactCopyCanBeAccepted.
 //
-// Package filestorage implements the methods, and internal/hosts/remote carries them to other hosts. The tests named
+// Package filestorage implements the methods, and internal/server/hosts/remote carries them to other hosts. The tests named
 // below are in tests/mirrortests. TestAdoptionProtocol in tests/compat shows the effect of each method on real files.
 package sumkeeper
 

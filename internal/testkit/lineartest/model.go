@@ -10,7 +10,7 @@ package lineartest
 
 import (
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 )
 
 // Method is the name of a method of [cluster.Election], [cluster.Term] or [raidstorage.Register].

@@ -1,8 +1,8 @@
-// Package gatewayproto is the contract between a gateway (internal/zeo/gateway), the ZEO server in
+// Package gatewayproto is the contract between a gateway (internal/server/hosts/gateway), the ZEO server in
 // front of it, and the ZEO clients with which it reaches the leader. It keeps that contract out of the
 // public API of packages zeoserver and zeoclient. wire.go has the messages between a gateway and the leader.
 //
-// Its tests are in internal/zeo/gateway, and those of its released messages in tests/compat/gateway_test.go.
+// Its tests are in internal/server/hosts/gateway, and those of its released messages in tests/compat/gateway_test.go.
 package gatewayproto
 
 import (

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 )
 
 // clusterRoot returns the root of a container whose environment describes two hosts and a witness.

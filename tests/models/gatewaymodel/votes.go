@@ -11,7 +11,7 @@ import (
 // is admitted and gets the lock in one step. Neither a switchover nor a repeated vote times out, and a
 // stalled drain makes no exceptions, so a wait for any of these counts as a deadlock.
 
-// fate is what a gateway knows of a vote, as in internal/zeo/gateway.
+// fate is what a gateway knows of a vote, as in internal/server/hosts/gateway.
 type fate uint8
 
 const (

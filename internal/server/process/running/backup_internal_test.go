@@ -3,7 +3,7 @@ package running
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 )
 
 // With the old mount points, restore-if-missing would wait for a disk that is gone, and overlook the new one.

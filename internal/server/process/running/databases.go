@@ -12,9 +12,9 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
 )
 
 // OpenApart opens the mirrors of c that o lacks, and does not change o. The result has only Storages. They have no

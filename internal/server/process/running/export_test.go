@@ -1,6 +1,6 @@
 package running
 
-import "github.com/zeoraid/raidstorage/internal/server/process/config"
+import "github.com/zeoraid/raidstorage/internal/server/config"
 
 // EndsWithinDiskTimeout runs do with the timeout that startup uses for directories, and reports whether it
 // returned.

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 

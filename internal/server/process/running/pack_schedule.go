@@ -5,8 +5,8 @@ import (
 	"log/slog"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -7,9 +7,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/multidb/consistent"
 	"github.com/zeoraid/raidstorage/internal/multidb/points"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/consistent"
 )
 
 // pointSearchTimeout bounds the search of the archives before a rewind.

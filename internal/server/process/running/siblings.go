@@ -6,7 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 )
 
 // siblingsOf describes v to the set of storages, and returns those whose references its packs must respect.

@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
 	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
-	"github.com/zeoraid/raidstorage/internal/server/process/config"
-	"github.com/zeoraid/raidstorage/internal/state/migrate"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/migrate"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

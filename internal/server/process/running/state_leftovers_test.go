@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/state/migrate"
+	"github.com/zeoraid/raidstorage/internal/server/restoring/migrate"
 )
 
 // Without them, the leader's next pack would delete what an absent database uses.
