@@ -6,10 +6,10 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/replica/blobshape"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // Any backend can supply a blob once its copies are known to be equal. Until then, one of them may be what an interrupted

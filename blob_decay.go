@@ -6,8 +6,8 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // A file takes a damaged blob for lost if no other copy satisfies its sums. It then refuses the blob to clients, and gives

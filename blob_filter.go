@@ -3,7 +3,7 @@ package raidstorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 )
 
 // NewBlobFilter implements [txlink.BlobFilterer].

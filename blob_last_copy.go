@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // The mirror never gives up the last copy of a blob by itself (rule V21). An operator can, in two steps: disabling

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
 )
 
 // The commit protocol (rules C1-C8 in docs/develop/rules.md). I is the in-sync set and W the write quorum.

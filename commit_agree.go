@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // This file arbitrates between the backends' answers to a vote (rules C3 and C4).

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 )
 
 // Config configures a mirror. Backends is required, as is one of StateDir and Membership.

@@ -17,8 +17,8 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 )
 
 // landmarkOf returns the landmark of transaction tid, or nil if f is nil.

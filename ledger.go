@@ -11,11 +11,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 )
 

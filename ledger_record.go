@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/generations"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/replica/generations"
 )
 
 // membership is the membership record as the mirror works with it. [Membership], the public and stored form, spreads

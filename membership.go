@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
-	"github.com/zeoraid/raidstorage/internal/mirror/generations"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/generations"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )

@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -12,14 +12,14 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/packcheck"
-	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/removals"
 )
 
 // packCut is a pack from its cut on, when what it removes no longer changes. It packs the backends that have

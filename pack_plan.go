@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

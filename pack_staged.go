@@ -11,12 +11,12 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
 )
 
 // A staged pack is used when all native backends are StagedPackers (rule K2):

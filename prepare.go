@@ -8,8 +8,8 @@ import (
 	"runtime"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 	"github.com/zeoraid/raidstorage/storage"

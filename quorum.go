@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 )
 
 // Rule V16: a client would write wrong data back with its next change.

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // Reads are spread only over backends that are known to be equal. While some are uncompared or differ, the most trusted

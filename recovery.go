@@ -7,15 +7,15 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // A recovery (resync) brings one backend, the target, up to date while commits continue (rules

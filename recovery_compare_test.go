@@ -5,8 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 func (m *scriptedMirror) reportUnrepairable(i int) {

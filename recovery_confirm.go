@@ -8,11 +8,11 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // If the source's file has no sums, a byte copy depends on a single, unchecked read. The target's sums describe that read,

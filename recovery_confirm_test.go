@@ -3,9 +3,9 @@ package raidstorage
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // Rule V19: a confirmed copy may outvote its source.

@@ -12,15 +12,15 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 )
 
 // copier is the phase of a recovery that appends the missing transactions to the target: first as bytes, where that

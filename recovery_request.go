@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // This file is the operator's side of a recovery (recovery.go). A request goes to the supervisor of the backend, which

@@ -13,8 +13,8 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 )
 
 var (

@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 )
 
 // Equal ends prove equal logs only for a log that was appended to. One that another program has rewritten is compared

@@ -14,9 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // The membership record can itself be outdated, as when an old disk returns with the state directory. It may then call

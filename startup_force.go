@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/mirror/removals"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/removals"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )

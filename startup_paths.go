@@ -7,8 +7,8 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // Startup retries the backends that it needs, unless no retry can succeed. A missing directory is no such case,

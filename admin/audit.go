@@ -16,8 +16,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
 )
 
 // Limits of the lines about callers that have no access. One address cannot use up the lines of the others.

@@ -3,7 +3,7 @@ package admin
 import (
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
+	"github.com/zeoraid/raidstorage/internal/services/promstatus"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )

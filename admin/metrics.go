@@ -8,11 +8,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
+	"github.com/zeoraid/raidstorage/internal/services/promstatus"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/zeoraid/raidstorage/internal/base/latency"
-	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
+	"github.com/zeoraid/raidstorage/internal/services/promstatus"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

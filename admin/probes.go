@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )

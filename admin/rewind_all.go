@@ -8,11 +8,11 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

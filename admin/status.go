@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"

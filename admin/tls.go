@@ -18,8 +18,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 // These values are part of the protocol.

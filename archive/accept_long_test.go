@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
+	"github.com/zeoraid/raidstorage/internal/replica/blobaccept"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/replica/blobshape"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 const (

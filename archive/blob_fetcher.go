@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

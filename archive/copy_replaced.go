@@ -12,9 +12,9 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/blobaccept"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

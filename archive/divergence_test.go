@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

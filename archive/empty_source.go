@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // An archive that does not respond blocks no start, so its first answer is awaited only briefly.

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
-	"github.com/zeoraid/raidstorage/internal/mirror/generations"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/replica/generations"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
 )
 
 // GenerateKey returns the contents of a new key file, in the format of age-keygen, and its public

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 )
 
 const (

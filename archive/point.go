@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/generations"
+	"github.com/zeoraid/raidstorage/internal/replica/generations"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

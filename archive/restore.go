@@ -4,7 +4,7 @@ import (
 	"context"
 	"reflect"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/generations"
+	"github.com/zeoraid/raidstorage/internal/replica/blobaccept"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/generations"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

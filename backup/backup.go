@@ -28,8 +28,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/backups"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
+	"github.com/zeoraid/raidstorage/internal/services/backups"
 )
 
 // Open is like [raidstorage.Open], and also runs the archivers until the mirror is closed. The keys of archivers name

@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,7 +7,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 )
 
 // This file has a backend's part in confirming the byte copy of a log without sums (rule V19).

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 )
 
 // The target may have been truncated and filled again while the source was read for the second time.

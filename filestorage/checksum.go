@@ -5,7 +5,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

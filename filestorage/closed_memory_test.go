@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // Memory that survives a collection raises the next heap goal, so it would add up in a process that keeps opening

@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

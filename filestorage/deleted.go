@@ -6,7 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 )
 
 // offerRescue lets the caller of Open save the data file if it is deleted (rule O8).

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"

@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

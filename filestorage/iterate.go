@@ -9,10 +9,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

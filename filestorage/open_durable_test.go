@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

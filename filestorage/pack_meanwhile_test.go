@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/replica/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

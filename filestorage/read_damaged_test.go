@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logtest"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )

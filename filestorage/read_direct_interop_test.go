@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

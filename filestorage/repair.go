@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )

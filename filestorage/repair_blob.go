@@ -5,8 +5,8 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

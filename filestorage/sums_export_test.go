@@ -6,8 +6,8 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 )
 
 // LogSumsAreUnconfirmed reports whether a repair still has to rule out that another program has rewritten the log.

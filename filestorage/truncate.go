@@ -13,13 +13,13 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/indexsaver"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -11,11 +11,11 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/blobstore"
 	"github.com/zeoraid/raidstorage/filestorage/internal/commitqueue"
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

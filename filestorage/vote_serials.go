@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/filestorage/internal/logfile"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"

@@ -3,7 +3,7 @@ package kv
 import (
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

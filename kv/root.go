@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/format/btrees"
 	"github.com/zeoraid/raidstorage/internal/format/pickle"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"

@@ -5,11 +5,11 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/nonpickle"
 	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

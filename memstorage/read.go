@@ -8,7 +8,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/promstatus"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
+	"github.com/zeoraid/raidstorage/internal/services/promstatus"
 )
 
 // NewCollector returns a collector of the metrics of m, and of the archivers that back it up. The keys of backups,

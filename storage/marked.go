@@ -3,7 +3,7 @@ package storage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 )
 
 // CheckMarked gives the ZEO server and the commands the check that [Follow] makes.

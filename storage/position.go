@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/base/horizon"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/horizon"
 )
 
 // whyMissing finds out why the log of s, which ends at last, lacks transaction tid (rule E7). head was filled by

@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 )
 
 // Tx is a transaction of [View], [ViewAt] or [Transact]. It reads from one snapshot of a storage, and

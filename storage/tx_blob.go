@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 )
 
 // OpenBlob opens the blob of oid, for reading in any order. The caller must close it, and should do so before the

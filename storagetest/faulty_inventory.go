@@ -4,7 +4,7 @@ import (
 	"context"
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/replica/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

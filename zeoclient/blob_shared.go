@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -6,8 +6,8 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )

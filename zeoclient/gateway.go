@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"

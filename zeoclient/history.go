@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )

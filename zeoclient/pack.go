@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -6,8 +6,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"

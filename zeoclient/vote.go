@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )

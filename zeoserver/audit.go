@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 )
 

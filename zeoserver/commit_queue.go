@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/removals"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
+	"github.com/zeoraid/raidstorage/internal/replica/removals"
 )
 
 // commitQueue is the server's commit lock for one storage. It admits transactions in FIFO order.

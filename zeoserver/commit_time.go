@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/latency"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -3,7 +3,7 @@ package zeoserver
 import (
 	"bytes"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )

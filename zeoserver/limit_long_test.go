@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/readahead"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"

@@ -2,7 +2,7 @@ package zeoserver
 
 import (
 	"github.com/zeoraid/raidstorage/internal/base/pool"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 )
 
 // recycle lets a later load reuse the data of a load, which the caller has finished with. A storage that may still

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/latency"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"

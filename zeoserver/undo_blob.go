@@ -3,7 +3,7 @@ package zeoserver
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
+	"github.com/zeoraid/raidstorage/internal/replica/blobundo"
 )
 
 // checkUndoneBlobs refuses an undo that would discard the contents of a blob. A mirror does that

@@ -18,7 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

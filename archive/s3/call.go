@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // call is the state of one call of the client library, which makes its requests one after another.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

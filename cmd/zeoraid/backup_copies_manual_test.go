@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"

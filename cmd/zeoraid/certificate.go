@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/server/config"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 

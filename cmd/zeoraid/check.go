@@ -8,7 +8,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/daemon"
 	"github.com/zeoraid/raidstorage/internal/text/present"

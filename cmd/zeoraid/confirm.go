@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"

@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
 )
 
 func TestRestoreAndForcedStartAreAudited(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/decision"
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"

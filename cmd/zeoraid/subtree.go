@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/subtree"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/transfer"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/server/reports/usage"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"

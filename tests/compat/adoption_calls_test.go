@@ -3,8 +3,8 @@ package compat
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 )
 
 // adopted is the result of any method of sumkeeper.Keeper, in the form that the releases have recorded. For a method

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 

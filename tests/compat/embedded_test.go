@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

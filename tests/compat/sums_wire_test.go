@@ -14,12 +14,12 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/inventory"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 )
 
 // The kinds of declaration in a history.

@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 func (r *protRun) undoBlobs() {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
 )
 
 // checkProtection is the oracle Protection. The status 0 and full coverage return without an operator. Then no

@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 )
 
 // TestEmbeddedCluster takes clusters with embedded etcd through failures and procedures, while clients

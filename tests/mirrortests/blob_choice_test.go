@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 

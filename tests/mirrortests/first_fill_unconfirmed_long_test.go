@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 )
 
 // holds reports whether the log or a blob of backend i contains text.

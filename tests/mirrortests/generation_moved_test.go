@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 )
 
 // A site that has moved from ZEO is uncompared until its first scrub. If a forced start took that for a sign of foreign

@@ -15,9 +15,9 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

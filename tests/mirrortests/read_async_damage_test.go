@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"

@@ -45,7 +45,7 @@ func directBlobUsers() map[string]string {
 		// Writers whose source is checked.
 		"internal/server/restoring/restore/checked_blobs.go": "prefers a file that passes its sums",
 
-		"internal/mirror/logcopy/replace_blobs.go":      "replaces a blob of an earlier generation",
+		"internal/replica/logcopy/replace_blobs.go":     "replaces a blob of an earlier generation",
 		"internal/server/hosts/remote/append_saved.go":  "shares a saved file that equals an intact blob",
 		"internal/server/restoring/subtree/undelete.go": "opens its source for a copy",
 		"filestorage/blob_vote.go":                      "an undo, whose link inherits the sums",
@@ -63,11 +63,11 @@ func directBlobUsers() map[string]string {
 		"internal/server/restoring/transfer/digestfile.go": "looks for a file",
 		"filestorage/internal/offline/check.go":            "inspects",
 		"internal/server/reports/usage/scan.go":            "measures",
-		"internal/mirror/blobundo/blobundo.go":             "compares",
-		"internal/mirror/compare/digest.go":                "compares",
-		"internal/mirror/damage/choices.go":                "names a file in a hint",
+		"internal/replica/blobundo/blobundo.go":            "compares",
+		"internal/replica/compare/digest.go":               "compares",
+		"internal/state/damage/choices.go":                 "names a file in a hint",
 		"internal/mirror/guard/stall.go":                   "probes a hung disk",
-		"internal/mirror/heal/wrapper.go":                  "tests a wrapper with a sample",
+		"internal/replica/heal/wrapper.go":                 "tests a wrapper with a sample",
 		"internal/mirror/verify/read.go":                   "compares",
 	}
 }

@@ -31,16 +31,16 @@ func mayImport(from, to string) bool {
 		return true
 	case in(to, "internal/server"): // the library does not link the server
 		return false
-	case from == "backup", from == "internal/mirror/backups": // they connect archivers to a mirror
+	case from == "backup", from == "internal/services/backups": // they connect archivers to a mirror
 		return to == "" || to == "storage" || to == "archive" || in(to, "internal/base", "internal/disk", "internal/mirror", "internal/text")
 	case from == "storage": // every backend links the contract
-		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon", "internal/format/checksum")
+		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/base/txlink", "internal/base/horizon", "internal/base/checksum")
 	case to == "storage":
 		return true
 	case from == "internal/server/hosts/remote" && (to == "" || to == "internal/server/hosts/cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "metrics", "internal/mirror/promstatus", "internal/server/process/autopack", "internal/server/hosts/succession", "internal/server/restoring/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/server/reports/loadgen")
+		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "metrics", "internal/services/promstatus", "internal/server/process/autopack", "internal/server/hosts/succession", "internal/server/restoring/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/server/reports/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/hosts", "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "filestorage/internal"):
@@ -77,7 +77,7 @@ func mayImportModule(from, path string) bool {
 		return from != "" // the root is portable
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
-		users := []string{"admin", "metrics", "internal/mirror/promstatus", "examples/fileserver"}
+		users := []string{"admin", "metrics", "internal/services/promstatus", "examples/fileserver"}
 		return slices.Contains(users, from) // a mirror alone links no Prometheus
 	}
 	if strings.HasPrefix(path, "github.com/klauspost/compress/") || path == "filippo.io/age" {
@@ -110,8 +110,8 @@ func TestImportTable(t *testing.T) {
 	tests := map[string]bool{ // importer, imported
 		" memstorage":                                                false,
 		" internal/format/pickleref":                                 false,
-		" internal/mirror/compare":                                   true,
-		"internal/mirror/compare ":                                   false,
+		" internal/replica/compare":                                  true,
+		"internal/replica/compare ":                                  false,
 		"memstorage ":                                                false,
 		"memstorage storage":                                         true,
 		"zeoserver ":                                                 false,

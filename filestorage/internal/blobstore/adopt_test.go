@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -9,10 +9,10 @@ import (
 	"io"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/auxfile"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // CheckFiles verifies the table of sums, with the checker of the log's disk, and the markers. s may be nil.

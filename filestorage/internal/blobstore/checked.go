@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // maxHelpers is the size of a set of helpers. It exceeds the blobs of an image with its scales, and

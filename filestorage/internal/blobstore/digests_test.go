@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/fsynctest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )

@@ -3,7 +3,7 @@ package blobstore
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

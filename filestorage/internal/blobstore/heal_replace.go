@@ -7,10 +7,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
+	"github.com/zeoraid/raidstorage/internal/replica/blobshape"
 )
 
 // This file writes the result of a repair; heal.go decides what becomes of it.

@@ -3,8 +3,8 @@ package blobstore
 import (
 	"fmt"
 
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // This file decides what a client gets of a blob that fails its sums, and has no intact copy (rule Q2).

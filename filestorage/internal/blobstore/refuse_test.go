@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
+	"github.com/zeoraid/raidstorage/internal/replica/blobshape"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // TrySeek serves [readers.Seek]. It does no I/O, and later reads check only the chunks that they return. It is unsupported

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

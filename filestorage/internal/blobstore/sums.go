@@ -9,9 +9,9 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -8,8 +8,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 )
 
 // The table lies beside the log (rule Q10), because people copy, link and chmod blob directories on the assumption

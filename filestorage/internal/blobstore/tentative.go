@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // maxTentative bounds tentativeSums to about 150 MB. An adoption reads any further blobs again.

@@ -3,7 +3,7 @@ package datafs
 import (
 	"encoding/binary"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 )
 
 // Damaged reports whether the transaction h fails its checksum or has the damage mark.

@@ -3,7 +3,7 @@ package datafs
 import (
 	"encoding/binary"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -7,8 +7,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/auxfile"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // FileChecker returns the checker for the files beside the log. Only the caller limits its reads, because a timeout of

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/setaside"
 	"github.com/zeoraid/raidstorage/filestorage/internal/vfs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

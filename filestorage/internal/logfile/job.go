@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 // readAheadReach exceeds the distance at which a read of cached pages makes the kernel fetch missing ones.

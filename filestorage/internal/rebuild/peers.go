@@ -5,7 +5,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 
 	"github.com/zeoraid/raidstorage/filestorage/internal/datafs"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // A transaction's header holds its length and checksum, which depend on the records after the block. A source with a bad

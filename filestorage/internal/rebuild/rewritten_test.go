@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage/internal/rebuild"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/testkit/filefixture"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // maxLogged, per logInterval, keeps a disk that fails all the time from flooding the log.

@@ -5,8 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/silence"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
 func TestAQueuedCallIsSilentOnlyWhileTheCallAheadIs(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

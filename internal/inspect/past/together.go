@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )

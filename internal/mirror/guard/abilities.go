@@ -1,8 +1,8 @@
 package guard
 
 import (
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 )
 
 // This file has what a storage offers beyond the public contract. That is found once, when it has been opened. A user's

@@ -3,8 +3,8 @@ package guard_test
 import (
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/base/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )

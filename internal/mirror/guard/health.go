@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

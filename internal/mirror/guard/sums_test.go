@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/silence"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 )
 
 // workers are the two goroutines of a replica that run the calls of rounds.

@@ -1,9 +1,9 @@
 package roster
 
 import (
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -10,12 +10,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/blobaccept"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/generations"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/blobaccept"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/generations"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )

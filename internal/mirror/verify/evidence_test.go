@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

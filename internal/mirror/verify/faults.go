@@ -8,9 +8,9 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 )
 
 // faultLog holds the faults of one verification that the list of known damage lacks. Verifier.mu guards it.

@@ -6,9 +6,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -2,7 +2,7 @@ package verify
 
 import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

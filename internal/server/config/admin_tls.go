@@ -8,7 +8,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 )
 
 // ServerTLS returns the configuration for admin.Config.TLS, or nil without <ssl>. The handshake demands no

@@ -15,12 +15,12 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -7,9 +7,9 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/etcd"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 const clientCertificatesKey = "client-certificates"

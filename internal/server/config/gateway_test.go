@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/server/config"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 // Rule J8. The certificate is issued once, but a host may join a store between two dials.

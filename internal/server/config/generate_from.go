@@ -9,7 +9,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
 )
 

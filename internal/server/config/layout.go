@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/server/setup/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 	"github.com/zeoraid/raidstorage/internal/zeo/netio"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/replica/recordcache"
 	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -3,9 +3,9 @@ package config
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 )
 

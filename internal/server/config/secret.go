@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 )
 
 // Limits of a token's length. A random token of the minimum length cannot be guessed.

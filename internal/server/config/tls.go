@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 )
 
 // ClientConfig returns the [tls.Config] for a client's <ssl> section. Without CheckHostname, the server's

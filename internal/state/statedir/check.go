@@ -9,8 +9,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/mirror/auxfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/auxfile"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 

@@ -18,11 +18,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/damage"
+	"github.com/zeoraid/raidstorage/internal/state/damage"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 

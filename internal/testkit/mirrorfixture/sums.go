@@ -3,8 +3,8 @@ package mirrorfixture
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 )
 
 // StubKeeper is a sumkeeper.Keeper for fakes to embed. Each method is done at once, and returns the function's error.

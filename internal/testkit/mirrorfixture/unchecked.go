@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 )
 
 // Unchecked returns a backend that does not repair itself, as if its data had no sums.

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/argcheck"
+	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 )
 
 // register is the membership store of a mirror for one term.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/replica/recordcache"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

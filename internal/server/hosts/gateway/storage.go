@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/mirror/removals"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
+	"github.com/zeoraid/raidstorage/internal/replica/removals"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )

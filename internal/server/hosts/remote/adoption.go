@@ -7,8 +7,8 @@ import (
 	"context"
 	"crypto/sha256"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/sumkeeper"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/sumkeeper"
 	"github.com/zeoraid/raidstorage/internal/text/release"
 	"github.com/zeoraid/raidstorage/storage"
 )

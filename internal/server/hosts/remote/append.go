@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

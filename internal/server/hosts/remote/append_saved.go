@@ -11,8 +11,8 @@ import (
 	"os"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

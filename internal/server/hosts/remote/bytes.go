@@ -5,9 +5,9 @@ import (
 	"context"
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

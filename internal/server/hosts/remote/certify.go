@@ -3,7 +3,7 @@ package remote
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

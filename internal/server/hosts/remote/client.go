@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/inspect/nonpickle"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/server/setup/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/release"

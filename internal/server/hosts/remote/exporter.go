@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/native"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/native"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

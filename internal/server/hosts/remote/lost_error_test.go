@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
 
 // Otherwise the leader turns to a backend without sums, which serves the same damage.

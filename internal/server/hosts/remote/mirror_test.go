@@ -18,7 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"

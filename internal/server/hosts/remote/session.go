@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

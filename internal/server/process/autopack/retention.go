@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 )
 
 // Retention returns [Schedule.Retention], even if scheduled packs are off. It returns 0 if s is nil.

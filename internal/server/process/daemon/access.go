@@ -4,10 +4,10 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/adminctl"
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 )
 
 // IsPrivate reports whether no ZEO address admits every local user. The result can change with the permissions of a socket.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"

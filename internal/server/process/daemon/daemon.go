@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
@@ -24,14 +25,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	diskturns "github.com/zeoraid/raidstorage/internal/disk/turns"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/process/member"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 

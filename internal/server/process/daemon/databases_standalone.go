@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/decision"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 )
 
 // trialVoteTimeout outlasts the silence after which a vote drops a backend.

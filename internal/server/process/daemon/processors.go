@@ -8,7 +8,7 @@ import (
 	"time"
 
 	diskturns "github.com/zeoraid/raidstorage/internal/disk/turns"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 )
 
 // A thread keeps its Go processor during a system call of a few milliseconds. On a small machine, a job's reads and its

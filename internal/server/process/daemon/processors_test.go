@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 )
 
 func TestServerHasMoreProcessorsOnlyWhileAJobTakesTurns(t *testing.T) {

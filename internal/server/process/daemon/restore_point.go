@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/consistent"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
 	"github.com/zeoraid/raidstorage/storage"

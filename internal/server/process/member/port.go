@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 )
 
 const (

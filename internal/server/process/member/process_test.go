@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 	"github.com/zeoraid/raidstorage/internal/testkit/clustertest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -23,7 +24,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/server/hosts/etcd"
 	"github.com/zeoraid/raidstorage/internal/server/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/internal/server/setup/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 const (

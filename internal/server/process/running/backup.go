@@ -8,9 +8,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/backups"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/services/backups"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"

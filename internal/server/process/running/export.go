@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/turns"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/mirror/recordcache"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
+	"github.com/zeoraid/raidstorage/internal/replica/recordcache"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
 	"github.com/zeoraid/raidstorage/storage"

@@ -2,7 +2,7 @@ package running
 
 import (
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 )
 
 // Outline returns only Condition, Blocked, and each backend's Name, State and Reason, which is cheap enough for a poll.

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/consistent"
 )

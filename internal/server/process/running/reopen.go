@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"

@@ -12,11 +12,11 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/backups"
-	"github.com/zeoraid/raidstorage/internal/mirror/openargs"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
+	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/migrate"
+	"github.com/zeoraid/raidstorage/internal/services/backups"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

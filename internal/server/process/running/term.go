@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"

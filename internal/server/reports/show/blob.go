@@ -8,8 +8,8 @@ import (
 	"os"
 	"strconv"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/server/reports/objpath"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/storage"

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/server/reports/objpath"
 	"github.com/zeoraid/raidstorage/storage"
 )

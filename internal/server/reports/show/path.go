@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/server/reports/objpath"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/internal/text/present"

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/server/reports/objpath"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/storage"

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/base/checksum"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,9 +4,9 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/health"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
+	"github.com/zeoraid/raidstorage/internal/replica/health"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"

@@ -15,8 +15,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
 	"github.com/zeoraid/raidstorage/storage"
 )

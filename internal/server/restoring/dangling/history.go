@@ -7,9 +7,9 @@ import (
 	"slices"
 	"unique"
 
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/call/deadline"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"

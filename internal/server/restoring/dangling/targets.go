@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -3,7 +3,7 @@ package location
 import (
 	"crypto/tls"
 
-	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/access/hostkey"
 )
 
 // derivedTLS returns the settings of a ZEO client whose certificate is derived from a cluster's secret file.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/replica/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )

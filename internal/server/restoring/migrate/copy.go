@@ -18,10 +18,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -10,9 +10,9 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
-	"github.com/zeoraid/raidstorage/internal/multidb/siblings"
+	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/storage"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/consistent"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/dangling"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"

@@ -12,10 +12,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/mirror/blobshape"
+	"github.com/zeoraid/raidstorage/internal/replica/blobshape"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/storage"

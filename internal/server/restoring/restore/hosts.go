@@ -26,7 +26,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/format/statefile"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/decision"

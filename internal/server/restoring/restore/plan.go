@@ -17,11 +17,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/multidb/sites"
+	"github.com/zeoraid/raidstorage/internal/access/localuser"
+	"github.com/zeoraid/raidstorage/internal/inspect/sites"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/decision"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
-	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )

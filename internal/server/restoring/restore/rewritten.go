@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )

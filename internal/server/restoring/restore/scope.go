@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/multidb/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/decision"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 )

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/disk/savedlog"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )

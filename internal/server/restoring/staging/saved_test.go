@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -20,8 +20,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/answer"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/call/answer"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/storage"

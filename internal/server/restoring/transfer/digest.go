@@ -9,10 +9,10 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/storage"
 )

@@ -14,9 +14,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
-	"github.com/zeoraid/raidstorage/internal/mirror/heal"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
+	"github.com/zeoraid/raidstorage/internal/replica/compare"
+	"github.com/zeoraid/raidstorage/internal/replica/heal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

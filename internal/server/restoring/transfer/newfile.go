@@ -12,10 +12,10 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/blobdir"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
-	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 )
 

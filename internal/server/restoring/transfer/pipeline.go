@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/replica/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

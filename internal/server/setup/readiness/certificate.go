@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
+	"github.com/zeoraid/raidstorage/internal/access/secretfile"
 )
 
 const (
