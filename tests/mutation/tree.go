@@ -16,7 +16,9 @@ const (
 	modulePath    = "github.com/zeoraid/raidstorage"
 	switchPackage = modulePath + "/internal/mutant"
 	// targets are the packages that delete, overwrite or choose data.
-	targets = ". ./filestorage/... ./archive ./internal/mirror/... ./internal/multidb/... ./internal/state/..."
+	targets = ". ./filestorage/... ./archive ./internal/mirror/... ./internal/replica/... ./internal/state/... ./internal/services/backups " +
+		"./internal/inspect/points ./internal/inspect/siblings ./internal/inspect/sites " +
+		"./internal/server/process/autopack ./internal/server/restoring/consistent ./internal/server/restoring/migrate"
 )
 
 //go:embed testdata/mutant.go.txt

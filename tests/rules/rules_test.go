@@ -12,61 +12,6 @@ import (
 
 func position(line int) string { return strconv.Itoa(line) }
 
-// mayImport reports whether package from may import package to. Both are paths within the module,
-// and "" is the root. Tests may import whatever they compose.
-func mayImport(from, to string) bool {
-	in := func(path string, dirs ...string) bool {
-		return slices.ContainsFunc(dirs, func(dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") })
-	}
-	switch {
-	case in(to, "examples", "cmd"): // programs are not libraries
-		return in(from, "cmd") && in(to, "cmd")
-	case from == "internal/testkit/testutil": // the tests of any package can import it without a cycle
-		return false
-	case in(to, "internal/testkit", "tests", "filestorage/internal/logtest"): // not for the product
-		return in(from, "internal/testkit", "tests", "filestorage/internal/logtest")
-	case in(from, "config", "admin", "cmd", "examples", "internal/server", "internal/server/setup/archiveurl"): // these compose the other packages
-		return true
-	case from == "internal/testkit/configtest": // it opens and serves configurations
-		return true
-	case in(to, "internal/server"): // the library does not link the server
-		return false
-	case from == "backup", from == "internal/services/backups": // they connect archivers to a mirror
-		return to == "" || to == "storage" || to == "archive" || in(to, "internal/base", "internal/disk", "internal/mirror", "internal/text")
-	case from == "storage": // every backend links the contract
-		return in(to, "internal/base/opening", "internal/base/silence", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/base/txlink", "internal/base/horizon", "internal/base/checksum")
-	case to == "storage":
-		return true
-	case from == "internal/server/hosts/remote" && (to == "" || to == "internal/server/hosts/cluster"): // it exports and dials plain storages
-		return false
-	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "internal/hosts", "internal/testkit/clustertest", "monitor", "metrics", "internal/services/promstatus", "internal/server/process/autopack", "internal/server/hosts/succession", "internal/server/restoring/migrate", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/server/reports/loadgen")
-	case from == "": // the mirror knows no backend, file format or protocol
-		return in(to, "internal") && !in(to, "internal/hosts", "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
-	case in(to, "filestorage/internal"):
-		return in(from, "filestorage")
-	case in(to, "internal/hosts"):
-		return in(from, "internal/hosts", "internal/server/restoring/migrate", "internal/testkit/clustertest", "internal/testkit/lineartest")
-	case in(to, "internal"):
-		return true
-	case to == "zodb":
-		return in(from, "internal/inspect", "kv")
-	case to == "archive": // stores implement its interface, it holds the consistent points, and it has metrics
-		return in(from, "archive", "metrics", "internal/server/restoring/consistent")
-	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
-		return to == "storagetest"
-	case from == "storagetest" && to == "filestorage": // it mirrors the tested backend with a file
-		return true
-	case in(from, "internal/testkit/filefixture", "filestorage/internal/logtest"):
-		return to == "filestorage"
-	case from == "archive": // it verifies by restoring a file
-		return to == "filestorage"
-	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
-		return in(from, "internal/hosts", "door", "internal/server/hosts/gateway")
-	}
-	return in(from, "storagetest", "internal/testkit/mirrorfixture") && in(to, "memstorage", "storagetest")
-}
-
 // mayImportModule reports whether the non-test code of package from may import a package of another
 // module.
 func mayImportModule(from, path string) bool {
@@ -93,7 +38,7 @@ func mayImportModule(from, path string) bool {
 		return from == "internal/server/restoring/transfer"
 	}
 	if strings.HasPrefix(path, "github.com/coreos/go-systemd/") {
-		return strings.HasPrefix(from, "cmd/zeoraid")
+		return isIn(from, "cmd/zeoraid", "internal/server/process")
 	}
 	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "golang.org/x/net/dns/", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
 		return from == "internal/server/process/member" // no library can import it
@@ -103,49 +48,6 @@ func mayImportModule(from, path string) bool {
 	}
 	tests := from == "storagetest" || from == "internal/testkit/mirrorfixture"
 	return tests && strings.HasPrefix(path, "github.com/google/go-cmp/")
-}
-
-func TestImportTable(t *testing.T) {
-	t.Parallel()
-	tests := map[string]bool{ // importer, imported
-		" memstorage":                                                false,
-		" internal/format/pickleref":                                 false,
-		" internal/replica/compare":                                  true,
-		"internal/replica/compare ":                                  false,
-		"memstorage ":                                                false,
-		"memstorage storage":                                         true,
-		"zeoserver ":                                                 false,
-		"storage ":                                                   false,
-		"storage internal/zeo/zeowire":                               false,
-		"memstorage internal/format/pickleref":                       true,
-		"memstorage filestorage":                                     false,
-		"filestorage storagetest":                                    false,
-		"internal/zeo/zeowire ":                                      false,
-		"internal/zeo/zeowire memstorage":                            false,
-		"config internal/testkit/mirrorfixture":                      false,
-		"internal/testkit/mirrorfixture memstorage":                  true,
-		"config internal/testkit/testutil":                           false,
-		"storagetest internal/testkit/testutil":                      false,
-		"internal/testkit/testutil storage":                          false,
-		"zeoserver examples/wrap":                                    false,
-		"config filestorage":                                         true,
-		"cmd/zeoraid config":                                         true,
-		"cmd/zeoraid cmd/zeoraid/internal":                           true,
-		"config cmd/zeoraid":                                         false,
-		"internal/server/hosts/cluster zeoserver":                    true,
-		"internal/server/hosts/cluster filestorage":                  false,
-		"examples/wrap memstorage":                                   true,
-		"internal/server/hosts/etcd internal/server/hosts/cluster":   true,
-		"config internal/server/hosts/cluster":                       true,
-		"internal/server/hosts/remote internal/server/hosts/cluster": false,
-		"zeoclient internal/server/hosts/cluster":                    false,
-	}
-	for pair, want := range tests {
-		from, to, _ := strings.Cut(pair, " ")
-		if got := mayImport(from, to); got != want {
-			t.Errorf("may %q import %q: %v, want %v", from, to, got, want)
-		}
-	}
 }
 
 func TestImports(t *testing.T) {
@@ -179,6 +81,9 @@ func TestEachPackageHasItsPlaceInTheMap(t *testing.T) {
 				continue
 			}
 			folder += "/" + parts[1]
+			if parts[1] == "server" {
+				folder += "/" + parts[2]
+			}
 		}
 		if folder != "" && !strings.Contains(page, "\n| `"+folder+"` |") {
 			t.Errorf("docs/develop/internals.md has no line for %s", folder)

@@ -35,7 +35,7 @@ func TestHostDetectionReportsWhyItFailed(t *testing.T) {
 
 func TestPackagedUnitAllowsHostDetection(t *testing.T) {
 	t.Parallel()
-	unit, err := os.ReadFile("../../../../packaging/debian/zeoraid.service")
+	unit, err := os.ReadFile("../../../packaging/debian/zeoraid.service")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ func loadKey(t *testing.T, line string) (err error) {
 
 func TestDefaultsInTheManualAreAccepted(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../../docs/reference/configuration.md")
+	page, err := os.ReadFile("../../../docs/reference/configuration.md")
 	if err != nil {
 		t.Fatal(err)
 	}

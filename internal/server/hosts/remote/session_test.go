@@ -47,7 +47,7 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 	}
 	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob", "BlobReader"} // not implemented by storages
 	others = append(others, "Preparer", "PrepareTxn")                                                   // not used on backends
-	for _, name := range interfacesOf(t, "../../../storage") {
+	for _, name := range interfacesOf(t, "../../../../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {
 				t.Errorf("a view is no %s", name)
