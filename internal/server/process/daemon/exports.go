@@ -110,7 +110,7 @@ func (h *host) exportLocked(ctx context.Context, file *config.Config, names []st
 	next := *h.exported()
 	all := *next.all
 	all.Storages = slices.Concat(all.Storages, added.Storages)
-	exporters, err := running.ExportMirrors(h.withDisks(ctx), &all, names, h.logger)
+	exporters, err := running.Export(h.withDisks(ctx), &all, names, h.logger)
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func TestAHostCreatesItsBackendDirectoryOnlyOnce(t *testing.T) {
 		for _, w := range r.Warnings {
 			warned = warned || strings.Contains(w.Message, "mount its disk")
 		}
-		exporters, err := running.Export(t.Context(), r.Config, slog.New(slog.DiscardHandler))
+		exporters, err := running.Export(t.Context(), r.Config, r.Config.StorageNames(), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

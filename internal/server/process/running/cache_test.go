@@ -38,7 +38,7 @@ func TestExportedBackendsHaveACache(t *testing.T) {
 	t.Parallel()
 	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
 	c := hosted(t, dir, file(dir, "a", "host one\n"))
-	exporters, err := running.Export(t.Context(), c, logger)
+	exporters, err := running.Export(t.Context(), c, c.StorageNames(), logger)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,15 +18,10 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// Export returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
+// Export returns an exporter for each local backend of the named mirrors, keyed by MIRROR/BACKEND. No backend is
 // opened until a leader requests it. They share the disks of the server that ctx belongs to. The caller must
 // close them.
-func Export(ctx context.Context, c *config.Config, logger *slog.Logger) (map[string]*remote.Exporter, error) {
-	return ExportMirrors(ctx, c, c.StorageNames(), logger)
-}
-
-// ExportMirrors is [Export] for the named mirrors.
-func ExportMirrors(ctx context.Context, c *config.Config, names []string, logger *slog.Logger) (map[string]*remote.Exporter, error) {
+func Export(ctx context.Context, c *config.Config, names []string, logger *slog.Logger) (map[string]*remote.Exporter, error) {
 	if err := c.CheckBackupLinks(); err != nil {
 		return nil, err
 	}

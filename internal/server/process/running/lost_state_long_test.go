@@ -202,7 +202,7 @@ func TestClusterTakesAUsedFileBesideAnEmptyBackend(t *testing.T) {
 	d.must(o.Close())
 	d.loseState()
 	host := hosted(t, d.dir, d.backend("first", "host one\n")+d.backend("second", "host one\n"))
-	exporters, err := running.Export(t.Context(), host, slog.New(slog.DiscardHandler))
+	exporters, err := running.Export(t.Context(), host, host.StorageNames(), slog.New(slog.DiscardHandler))
 	d.must(err)
 	defer func() { d.must(exporters["main/first"].Close(), exporters["main/second"].Close()) }()
 	o, err = running.OpenTerm(t.Context(), host, &storeTerm{store: new(clusterStore)}, exporters, slog.New(slog.DiscardHandler),

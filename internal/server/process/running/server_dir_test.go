@@ -75,7 +75,7 @@ func (s *editedSite) with(mirrors ...string) *config.Config {
 func (s *editedSite) start(mirrors ...string) string {
 	c := s.with(mirrors...)
 	if s.cluster {
-		exporters, err := running.Export(s.Context(), c, slog.New(slog.DiscardHandler))
+		exporters, err := running.Export(s.Context(), c, c.StorageNames(), slog.New(slog.DiscardHandler))
 		for _, e := range exporters {
 			s.must(e.Close())
 		}

@@ -98,7 +98,7 @@ func (c *conversion) serveSingle(use func(*raidstorage.Mirror)) {
 
 func (c *conversion) lead(use func(*raidstorage.Mirror)) {
 	logger := slog.New(slog.DiscardHandler)
-	exporters, err := running.Export(c.Context(), c.host, logger)
+	exporters, err := running.Export(c.Context(), c.host, c.host.StorageNames(), logger)
 	c.must(err)
 	defer func() { c.must(exporters["main/main"].Close()) }()
 	o, err := running.OpenTerm(c.Context(), c.host, &storeTerm{store: c.etcd}, exporters, logger, opening.Start{})

@@ -74,7 +74,7 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := hosted(t, dir, file(dir, "a", "host one\n")+file(dir, "b", "host one\n"))
-	exporters, err := running.Export(t.Context(), c, slog.New(slog.DiscardHandler))
+	exporters, err := running.Export(t.Context(), c, c.StorageNames(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
