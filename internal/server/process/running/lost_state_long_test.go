@@ -115,7 +115,7 @@ func TestFileOfARefusedFirstStartHasBelongedToNoMirror(t *testing.T) {
 	o := configtest.Open(t, configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n"+d.backend("first", ""), nil))
 	oid := configtest.Commit(t, o.Storages["first"], "moved in")
 	d.must(o.Close(), os.Remove(d.dir+"/second"))
-	if says := d.refusal(d.both()); !strings.Contains(says, "mkdir") {
+	if says := d.refusal(d.both()); !strings.Contains(says, "run: install -d") {
 		t.Fatal(says)
 	}
 	d.must(os.Mkdir(d.dir+"/second", 0o700))
