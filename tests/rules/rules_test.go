@@ -41,7 +41,7 @@ func mayImportModule(from, path string) bool {
 		return isIn(from, "cmd/zeoraid", "internal/server/process")
 	}
 	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "golang.org/x/net/dns/", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
-		return from == "internal/server/process/member" // no library can import it
+		return from == "internal/server/process/member" // see TestPublicPackagesLinkOnlyWhatTheyNeed
 	}
 	if path == "go.uber.org/goleak" {
 		return from == "internal/testkit/testutil"
