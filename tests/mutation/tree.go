@@ -17,8 +17,10 @@ const (
 	switchPackage = modulePath + "/internal/mutant"
 	// targets are the packages that delete, overwrite or choose data.
 	targets = ". ./filestorage/... ./archive ./internal/mirror/... ./internal/replica/... ./internal/state/... ./internal/services/backups " +
+		"./internal/base/horizon ./internal/base/txlink ./internal/call/argcheck ./internal/call/limits " +
 		"./internal/inspect/points ./internal/inspect/siblings ./internal/inspect/sites " +
-		"./internal/server/process/autopack ./internal/server/restoring/consistent ./internal/server/restoring/migrate"
+		"./internal/server/hosts/succession ./internal/server/process/autopack ./internal/server/process/packsize " +
+		"./internal/server/restoring/consistent ./internal/server/restoring/migrate"
 )
 
 //go:embed testdata/mutant.go.txt
