@@ -46,7 +46,7 @@ func (r *protRun) renewBackup() {
 	}
 }
 
-// configure connects a new archiver to a mirror, as package config does.
+// configure connects a new archiver to a mirror, as package running does.
 func (b *protBackup) configure(cfg *raidstorage.Config) {
 	if b == nil {
 		return

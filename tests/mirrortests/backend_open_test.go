@@ -178,9 +178,9 @@ func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 	}
 }
 
-// Code that opens a backend for a remote mirror uses ForOpening to forward the mirror's
+// Code that opens a backend for a remote mirror uses opening.ForMirror to forward the mirror's
 // requirements and the opener's progress.
-func TestForOpeningForwardsRequirementsAndProgress(t *testing.T) {
+func TestForMirrorForwardsRequirementsAndProgress(t *testing.T) {
 	t.Parallel()
 	var inner, outer int
 	ctx := opening.ForMirror(t.Context(), true, func() { outer++ })

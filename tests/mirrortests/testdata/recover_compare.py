@@ -1,4 +1,4 @@
-"""What recovery_comparison_test.go measures of Python: copyTransactionsFrom between
+"""What bench_python_test.go measures of Python: copyTransactionsFrom between
 two FileStorages.
 
 usage: python recover_compare.py FROM TO [START]
