@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/guard"
 	"github.com/zeoraid/raidstorage/internal/replica/heal"
 )
@@ -187,7 +188,7 @@ func (b *ballot) faultHanging() {
 func (b *ballot) allDisksFull() bool {
 	return len(b.failed) > 0 && !slices.ContainsFunc(b.failed, func(s *session) bool {
 		err := errorOf(s, b.errs) // a remote backend reports only the text
-		return !isDiskFull(err) && !strings.Contains(strings.ToLower(err.Error()), syscall.ENOSPC.Error())
+		return !osfile.IsFull(err) && !strings.Contains(strings.ToLower(err.Error()), syscall.ENOSPC.Error())
 	})
 }
 

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
@@ -19,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -522,17 +522,12 @@ func (m *Mirror) finishPack() {
 func (m *Mirror) packBackoff(attempts *backoff.Backoff, err error) time.Duration {
 	attempts.Min, attempts.Max = m.cfg.RetryMin, max(m.cfg.RetryMax, maxPackBackoff)
 	switch {
-	case isDiskFull(err), errtype.Is[*CorruptError](err), errtype.Is[*DifferenceError](err):
+	case osfile.IsFull(err), errtype.Is[*CorruptError](err), errtype.Is[*DifferenceError](err):
 		attempts.Min = minFullDiskBackoff
 	case errtype.Is[*UnavailableError](err), errtype.Is[*BusyError](err): // the pack did not start
 		attempts.Max = m.cfg.RetryMax
 	}
 	return attempts.Next()
-}
-
-// isDiskFull reports whether err means that a backend ran out of space.
-func isDiskFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
 func (m *Mirror) unfinished() *UnfinishedPack { return m.membership().Unfinished }

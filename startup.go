@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/allocate"
 	"github.com/zeoraid/raidstorage/internal/mirror/roster"
 	"github.com/zeoraid/raidstorage/internal/replica/compare"
@@ -603,7 +604,7 @@ func (st *startup) allowFullStart(stored *membership) {
 
 // skips reports whether the startup continues although a write failed with err.
 func (f *fullStart) skips(err error) bool {
-	if !f.allowed || !isDiskFull(err) {
+	if !f.allowed || !osfile.IsFull(err) {
 		return false
 	}
 	f.err = err
