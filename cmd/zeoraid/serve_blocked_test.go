@@ -188,5 +188,5 @@ func TestAdviceForAMirrorThatHasLostItsDirectories(t *testing.T) {
 	for _, command := range []string{"status", "details"} {
 		runExpecting(t, exitFindings, "zeoraid restore", command, "-admin", s.admin)
 	}
-	d.restoreSite(exitClean, fmt.Sprintf("install -d -o %d %s/b", os.Geteuid(), d.dir), "-from", "offsite", "-yes")
+	d.restoreSite(exitClean, fmt.Sprintf("install -d -m 750 -o %d %s/b", os.Geteuid(), d.dir), "-from", "offsite", "-yes")
 }

@@ -150,7 +150,7 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	}
 
 	// The disk is new. Against the page's advice, the operator copies the catalog to it, and a blob gets damaged.
-	s.types(ctx, t, strings.Join(regexp.MustCompile(`install -d -o \d+ \S+`).FindAllString(missing, -1), " && "))
+	s.types(ctx, t, strings.Join(regexp.MustCompile(`install -d -m 750 -o \d+ \S+`).FindAllString(missing, -1), " && "))
 	s.types(ctx, t, `copy=/mnt/disk2/plone/storage-catalog
 cp var/filestorage/catalog.fs $copy/Data.fs
 cp -a var/blobstorage-catalog $copy/blobs

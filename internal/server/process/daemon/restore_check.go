@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/transfer"
@@ -146,8 +147,7 @@ func (r *restorer) checkDirs() error {
 	for name, f := range r.files() {
 		dir := filepath.Dir(f.Path)
 		if _, err := os.Stat(dir); err != nil {
-			hint := fmt.Sprintf("mount its disk or, if the disk is new, run: install -d -o %d %s", os.Geteuid(), plaintext.Typed(dir))
-			return location.Refuse(hint, "backend %s: %v", name, err)
+			return location.Refuse("mount its disk or, if the disk is new, run: "+running.InstallCommand(dir), "backend %s: %v", name, err)
 		}
 		if err := transfer.CheckUnused(f.Path, f.BlobDir); err != nil {
 			return fmt.Errorf("backend %s: %w", name, err)

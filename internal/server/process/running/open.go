@@ -32,7 +32,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
 	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
 	"github.com/zeoraid/raidstorage/internal/services/backups"
-	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -249,8 +248,7 @@ func openFile(ctx context.Context, f *config.FileStorage, logger *slog.Logger) (
 		}
 	}
 	if dir := filepath.Dir(f.Path); !osfile.MayExist(dir) { // filestorage would report a missing lock file instead
-		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: install -d -o %d %s",
-			dir, os.Geteuid(), plaintext.Typed(dir))
+		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: %s", dir, InstallCommand(dir))
 	}
 	s, err := filestorage.Backend("", f.Path, filestorage.Options{
 		ReadOnly: f.ReadOnly, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,

@@ -146,7 +146,7 @@ func TestAMissingDirectoryIsNamed(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir() + "/disk"
 	text := "<zeo>\naddress 1\n</zeo>\n<raidstorage 1>\nopen-timeout 1s\nstate-dir " + t.TempDir() + "\n<filestorage a>\npath " + dir + "/Data.fs\n</filestorage>\n</raidstorage>\n"
-	want := fmt.Sprintf("directory %s does not exist; mount its disk or, if the disk is new, run: install -d -o %d %[1]s", dir, os.Geteuid())
+	want := fmt.Sprintf("directory %s does not exist; mount its disk or, if the disk is new, run: install -d -m 750 -o %d %[1]s", dir, os.Geteuid())
 	if says := configtest.OpenFails(t, configtest.Load(t, text, nil)); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}

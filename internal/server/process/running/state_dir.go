@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
@@ -14,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
-	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // AwayFiles returns the backend files that existed when the mirror last ran and are now missing, possibly
@@ -87,8 +88,7 @@ func createBackendDir(m *config.Mirror, backend config.Storage) error {
 	case !ended:
 		return fmt.Errorf("create directory %s of backend %s: its disk does not respond", dir, backend.Name)
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("create directory of backend %s: %w; mount its disk, and run as root: install -d -o %d %s",
-			backend.Name, err, os.Geteuid(), plaintext.Typed(dir))
+		return fmt.Errorf("create directory of backend %s: %w; mount its disk, and run as root: %s", backend.Name, err, InstallCommand(dir))
 	case err != nil:
 		return fmt.Errorf("create directory of backend %s: %w", backend.Name, err)
 	}
@@ -97,4 +97,11 @@ func createBackendDir(m *config.Mirror, backend config.Storage) error {
 		return fmt.Errorf("state-dir: %w", err)
 	}
 	return osfile.SyncParent(marker)
+}
+
+// InstallCommand returns the command line that creates dirs for the user of this process. Without a mode, it would open
+// them to all users, even those that exist by then.
+func InstallCommand(dirs ...string) string {
+	options := []string{"-d", "-m", "750", "-o", strconv.Itoa(os.Geteuid())}
+	return cmdline.Other("install", append(options, dirs...)...)
 }

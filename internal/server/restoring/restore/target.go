@@ -15,9 +15,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/location"
-	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -229,7 +229,7 @@ func (p *Plan) ResyncObstacles(ctx context.Context) (lines []string) {
 				stat := func(context.Context) (fs.FileInfo, error) { return os.Stat(dir) }
 				if _, err := examine.Ask(ctx, stat); errors.Is(err, fs.ErrNotExist) {
 					lines = append(lines, fmt.Sprintf("mirror %s: %v is not resynced until its directory exists; mount its disk or, if the disk is new, "+
-						"run: install -d -o %d %s", m.Name, s, os.Geteuid(), plaintext.Typed(dir)))
+						"run: %s", m.Name, s, running.InstallCommand(dir)))
 				}
 			}
 		}
