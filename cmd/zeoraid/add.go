@@ -11,17 +11,13 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/server/setup/conffile"
-	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
@@ -171,12 +167,6 @@ func (c *addCommand) apply(ctx context.Context, file *conffile.File) int {
 		c.reportUnknown(&c.server, "add "+c.Kind, err)
 		return exitFindings
 	}
-	quorum := c.raisedQuorum()
-	if quorum > 0 && !isRunning {
-		if err := c.checkQuorum(quorum); err != nil {
-			return c.refuse(err)
-		}
-	}
 	before := file.Text
 	if err = c.prepare(ctx); err == nil {
 		err = c.checkEdit(before)
@@ -198,7 +188,7 @@ func (c *addCommand) apply(ctx context.Context, file *conffile.File) int {
 		c.printClusterSteps()
 	case !isRunning:
 		printLine(c.stdout, "no server answers at %s; the change takes effect at the next start or reload", c.server.client().URL)
-		if quorum > 0 {
+		if quorum := c.raisedQuorum(); quorum > 0 {
 			printLine(c.stdout, "the default write quorum rises, so commits then need %d backends in sync", quorum)
 		}
 	default:
@@ -253,19 +243,6 @@ func (c *addCommand) raisedQuorum() int {
 		return quorum
 	}
 	return 0
-}
-
-// checkQuorum refuses for a stopped server what a reload refuses: the mirror would accept no commit until a resync has ended.
-func (c *addCommand) checkQuorum(quorum int) error {
-	var record raidstorage.Membership
-	_ = statefile.Read(filepath.Join(c.mirror().StateDir, statekinds.RecordFile), &record) // checkEdit reports a damaged record
-	hasRun := len(record.InSync) > 0
-	if !hasRun || record.Interim || len(record.InSync) >= quorum {
-		return nil
-	}
-	return fmt.Errorf("mirror %s would refuse commits, because the default write quorum would rise to %d, with only %s in sync; "+
-		"first start the server and recover another backend, or remove the section of one that is lost",
-		c.Mirror, quorum, strings.Join(record.InSync, " and "))
 }
 
 // checkEdit validates the edited file, and prints the warnings that the text before does not have.

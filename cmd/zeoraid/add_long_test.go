@@ -209,21 +209,20 @@ func TestAddRefusesAPlaceThatTheServerCannotUse(t *testing.T) {
 	s.expectUnchanged(exitFindings, "cannot use DIR/foreign", "add backend DIR/foreign")
 }
 
-// The next start would refuse commits until it has filled the new backend.
-func TestAddRaisesNoQuorumThatAStoppedMirrorLacks(t *testing.T) {
+// Only the first backend is in sync, so the next start accepts commits once it has filled another.
+func TestAddGrowsAStoppedMirror(t *testing.T) {
 	t.Parallel()
 	s := newGrowingSite(t)
-	serveFor := func(command string) {
-		server, stop := startServer(t, "serve", "-config", s.conf)
-		s.expect(exitClean, "", command)
-		stop()
-		server.exitStatus(t)
-	}
-	serveFor("disable second")
-	s.expectUnchanged(exitFindings, "would rise to 2, with only first in sync", "add backend DIR/new")
-	wantNone(t, s.expect(exitClean, "edited", "add backend DIR/c -role async"), "quorum")
-	serveFor("recover -wait second")
-	s.expect(exitClean, "commits then need 2 backends", "add backend DIR/d")
+	server, stop := startServer(t, "serve", "-config", s.conf)
+	s.expect(exitClean, "", "disable second")
+	stop()
+	server.exitStatus(t)
+
+	wantNone(t, s.expect(exitClean, "edited", "add backend DIR/c -role async -name far"), "quorum")
+	s.expect(exitClean, "commits then need 2 backends", "add backend DIR/d -name near")
+	server, _ = startServer(t, "serve", "-config", s.conf)
+	s.expect(exitClean, "in sync", "recover -wait near")
+	commitOne(t, server.zeo, 1)
 }
 
 func TestAddPrintsTheCommandsForTheOtherHosts(t *testing.T) {
