@@ -4,7 +4,6 @@ package main
 // command has left of it.
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,8 +41,17 @@ func (c *addCommand) prepare(ctx context.Context) error {
 		if err := c.prepareDir(dir, o); err != nil {
 			return err
 		}
+		c.warnOfDenial(o.DirDenial(dir))
 	}
 	return nil
+}
+
+// warnOfDenial prints denial, unless that is "". It is no reason to refuse, because a service manager may give the
+// server groups or capabilities that its user lacks.
+func (c *addCommand) warnOfDenial(denial string) {
+	if denial != "" {
+		printLine(c.stderr, "warning: %s", denial)
+	}
 }
 
 // prepareDir creates dir, unless that is "". It also gives the server an empty directory of root, such as a new disk.
@@ -64,13 +72,10 @@ func (c *addCommand) prepareDir(dir string, o daemon.Owner) error {
 	for _, path := range owned {
 		err = errors.Join(err, giveTo(o, path, false))
 	}
-	if err := cmp.Or(err, o.CheckDir(dir)); err != nil {
-		return err
-	}
 	for _, path := range created {
 		printLine(c.stdout, "created %s", path)
 	}
-	return nil
+	return err
 }
 
 // giveTo gives o a directory if it belongs to root, and with contents also root's files in it.
@@ -103,9 +108,6 @@ func giveTo(o daemon.Owner, dir string, contents bool) error {
 
 // prepareArchive creates the archive, or accepts one that no mirror has used or that awaits an adoption.
 func (c *addCommand) prepareArchive(ctx context.Context, o daemon.Owner) error {
-	if err := o.CheckFile(c.KeyFile); err != nil {
-		return err
-	}
 	backups := c.mirror().Backups
 	f := archiveFlags{backup: backups[slices.IndexFunc(backups, func(v config.Backup) bool { return v.Name == c.Name })]}
 	dir, _ := archiveurl.Dir(f.backup.URL) // Load has checked it
@@ -134,7 +136,9 @@ func (c *addCommand) prepareArchive(ctx context.Context, o daemon.Owner) error {
 			return err
 		}
 	}
-	return o.CheckDir(dir)
+	c.warnOfDenial(o.DirDenial(dir))
+	c.warnOfDenial(o.FileDenial(c.KeyFile))
+	return nil
 }
 
 func (c *addCommand) createArchive(ctx context.Context, f *archiveFlags, dir string, o daemon.Owner) error {

@@ -184,7 +184,8 @@ func TestAddGivesNewFilesTheOwnerOfTheStateDirectory(t *testing.T) {
 	}
 }
 
-func TestAddRefusesAPlaceThatTheServerCannotUse(t *testing.T) {
+// The server may get its rights from a group that only its service names, so the command does not refuse.
+func TestAddWarnsOfAPlaceThatTheServersUserCannotUse(t *testing.T) {
 	if ranInChild(t) { // the command changes the real user
 		return
 	}
@@ -192,21 +193,20 @@ func TestAddRefusesAPlaceThatTheServerCannotUse(t *testing.T) {
 	testutil.Must(t, os.Chmod(s.dir, 0o755), os.Mkdir(s.dir+"/1-state", 0o700), os.MkdirAll(s.dir+"/foreign/other", 0o755))
 	testutil.Must(t, os.Chmod(s.dir+"/foreign", 0o555))
 	defer os.Chmod(s.dir+"/foreign", 0o755)
-	if os.Geteuid() == 0 {
-		testutil.Must(t, os.Chown(s.dir+"/1-state", 4711, 4712), os.Mkdir(s.dir+"/closed", 0o700))
-		for _, command := range []string{
-			"add backend DIR/closed/c", "add database shop DIR/new DIR/closed/shop", "add backup DIR/closed/archive",
-			"add backup DIR/new -key-file DIR/closed/key",
-		} {
-			s.expectUnchanged(exitFindings, "chmod o+x DIR/closed", command)
-		}
-		if left, err := os.ReadDir(s.dir + "/closed"); err != nil || len(left) > 0 {
-			t.Errorf("the refusals have left %v, %v", left, err)
-		}
-		testutil.Must(t, os.Chmod(s.dir+"/closed", 0o701))
-		s.expect(exitClean, "edited", "add backend DIR/closed/c")
+	if os.Geteuid() != 0 { // the check of the file finds it
+		s.expectUnchanged(exitFindings, "cannot write to", "add backend DIR/foreign")
+		return
 	}
-	s.expectUnchanged(exitFindings, "cannot use DIR/foreign", "add backend DIR/foreign")
+	testutil.Must(t, os.Chown(s.dir+"/1-state", 4711, 4712), os.Mkdir(s.dir+"/closed", 0o700))
+	for _, command := range []string{
+		"add backend DIR/closed/c", "add backup DIR/closed/archive", "add backup DIR/archive -key-file DIR/closed/key",
+		"add database shop DIR/shop DIR/closed/shop",
+	} {
+		s.expect(exitClean, "chmod o+x DIR/closed", command)
+	}
+	testutil.Must(t, os.Chmod(s.dir+"/closed", 0o701))
+	wantNone(t, s.expect(exitClean, "edited", "add backend DIR/closed/d -mirror 1"), "cannot use")
+	s.expect(exitClean, "cannot use DIR/foreign", "add backend DIR/foreign -mirror 1")
 }
 
 // Only the first backend is in sync, so the next start accepts commits once it has filled another.

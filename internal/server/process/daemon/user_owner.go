@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"strconv"
@@ -28,19 +27,19 @@ func OwnerOf(cfg *config.Config) (Owner, error) {
 	return Owner{a.uid, a.gid}, err
 }
 
-// CheckDir returns an error if o cannot create files in dir, which may be "". The process must be running as o or as root.
-func (o Owner) CheckDir(dir string) error {
-	return o.check(dir, accessRead|accessWrite|accessSearch)
+// DirDenial describes why o cannot create files in dir, and the remedy. It returns "" if o can, if dir is "", or if
+// that is unknown, because this process cannot change its user.
+func (o Owner) DirDenial(dir string) string {
+	return o.denial(dir, accessRead|accessWrite|accessSearch)
 }
 
-// CheckFile is like [Owner.CheckDir], for reading a file. It accepts one that is missing in a reachable directory.
-func (o Owner) CheckFile(path string) error { return o.check(path, accessRead) }
+// FileDenial is like [Owner.DirDenial], for reading a file.
+func (o Owner) FileDenial(path string) string { return o.denial(path, accessRead) }
 
-func (o Owner) check(path string, mode uint32) error {
-	if o.UID == 0 || path == "" {
-		return nil
+func (o Owner) denial(path string, mode uint32) (denial string) {
+	if os.Geteuid() != 0 || o.UID == 0 || path == "" {
+		return ""
 	}
-	var denial error
 	examine := func() {
 		if !accessDenied(path, mode) {
 			return
@@ -49,13 +48,10 @@ func (o Owner) check(path string, mode uint32) error {
 		if dir := closedAncestor(path); dir != "" {
 			remedy = "chmod o+x " + plaintext.Typed(dir)
 		}
-		denial = fmt.Errorf("the server's user %d cannot use %s; choose another place, or run as root: %s", o.UID, path, remedy)
-	}
-	if os.Geteuid() != 0 {
-		examine()
-		return denial
+		denial = fmt.Sprintf("the server's user %d cannot use %s; unless its service grants that, run as root: %s", o.UID, path, remedy)
 	}
 	known, _ := lookupAccount(strconv.Itoa(o.UID)) // a user without an entry has no further groups
-	err := account{uid: o.UID, gid: o.GID, groups: known.groups}.asRealUser(examine)
-	return cmp.Or(err, denial)
+	a := account{uid: o.UID, gid: o.GID, groups: known.groups}
+	_ = a.asRealUser(examine) // a container may allow no change of user
+	return denial
 }
