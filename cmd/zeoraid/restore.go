@@ -187,6 +187,9 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	for _, warning := range plan.Warnings {
 		e.warn(restoreCommand, warning)
 	}
+	if !plan.Empty() && daemon.StaysRoot(ctx, cfg) {
+		e.warn(restoreCommand, "the restored files will belong to root; if the server runs as another user, first add to <runner>: user NAME")
+	}
 	confirmed := plan.With("-yes")
 	if plan.Empty() {
 		f.say(e, whyNoRestore(plan))

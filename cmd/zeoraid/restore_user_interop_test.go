@@ -40,22 +40,24 @@ func TestPreviewReadsAsTheServerWithoutChown(t *testing.T) {
 	}
 }
 
-// On a new machine, only the backup shows which user has run the server.
-func TestRestoredFilesBelongToTheOwnerOfTheBackup(t *testing.T) {
+// The archive may belong to a backup account, or to nobody on NFS. That user must not get the database.
+func TestRestoreOnANewMachineAsksForTheServersUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("only root can restore for another user")
 	}
+	const warning = "will belong to root"
 	for _, c := range []struct {
-		mode fs.FileMode // of the site's directory
-		uid  int
-	}{{0o755, 4711}, {0o700, 0}} { // only a server of root can have used the second
+		runner string
+		uid    int
+	}{{"", 0}, {"<runner>\nuser 1\n</runner>\n", 1}} {
 		d := newBlobSite(t)
-		testutil.Must(t,
-			os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.dir, c.mode), exec.Command("chown", "-R", "4711", d.archives).Run())
+		conf := d.dir + "/zeo.conf"
+		writeText(t, conf, readText(t, conf)+c.runner)
+		testutil.Must(t, os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.dir, 0o755), exec.Command("chown", "-R", "1", d.archives).Run())
 		testutil.Must(t, os.RemoveAll(d.dir+"/a"), os.RemoveAll(d.dir+"/b"))
-		restore := exec.CommandContext(t.Context(), executable(t), "restore", "-config", d.dir+"/zeo.conf", "-yes")
-		if out, err := restore.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
+		out, err := exec.CommandContext(t.Context(), executable(t), "restore", "-config", conf, "-yes").CombinedOutput()
+		if err != nil || strings.Contains(string(out), warning) != (c.uid == 0) {
+			t.Fatalf("for user %d: %v: %s", c.uid, err, out)
 		}
 		for _, dir := range []string{"/state", "/a", "/b"} {
 			testutil.Must(t, filepath.Walk(d.dir+dir, func(path string, info fs.FileInfo, err error) error {

@@ -18,7 +18,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/server/config"
-	"github.com/zeoraid/raidstorage/internal/server/setup/archiveurl"
 )
 
 // serviceConfigDir holds the configuration of the Debian package's service.
@@ -168,7 +167,8 @@ func isMissing(path string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// serverAccount returns the user of <runner>, or else the one that has run the server, or is set up to.
+// serverAccount returns the user of <runner>, or else the one that has run the server, or is set up to. Failing
+// that, it returns the user of this process, without a name.
 func serverAccount(cfg *config.Config) (account, error) {
 	if cfg.Runner.User != "" {
 		return lookupAccount(cfg.Runner.User)
@@ -189,31 +189,25 @@ func serverAccount(cfg *config.Config) (account, error) {
 				}
 			}
 		}
-		if a, ok := backupOwner(cfg); ok {
-			return a, nil
-		}
 	}
 	return account{uid: os.Geteuid()}, nil
 }
 
-// backupOwner returns the owner of an archive or its key, because no other file of the server may exist on a new machine.
-// A server of root may have such files too, for example on NFS, so it returns no user that root's files keep out.
-func backupOwner(cfg *config.Config) (account, bool) {
-	prober := NewProber() // a call that hangs in this process would keep it from exiting
-	defer prober.Close()
-	var files []string
-	for _, b := range backupSections(cfg) {
-		dir, _ := archiveurl.Dir(b.URL) // Load has checked it
-		files = append(files, dir, b.KeyFile)
+// StaysRoot reports whether [BecomeServer] would remain root only because the machine is new: it has no data file, and
+// nothing names the server's user.
+func StaysRoot(ctx context.Context, cfg *config.Config) bool {
+	if os.Geteuid() != 0 {
+		return false
 	}
-	files = slices.DeleteFunc(files, func(path string) bool { return path == "" || prober.Probe(path) != nil })
-	needed := slices.Concat(files, ancestors(absolute(cfg.HostStateDir())))
-	for _, path := range files {
-		if a, ok := ownerOf(path); ok && a.uid != 0 && !slices.ContainsFunc(needed, a.isKeptOutByRoot) {
-			return a, true
-		}
+	hasFile := func(kind config.Kind) bool {
+		f, ok := kind.(*config.FileStorage)
+		return ok && !isMissing(f.Path)
 	}
-	return account{}, false
+	isNew, err := deadline.Call(ctx, deadline.Abandoning(accountTimeout), func(context.Context) (bool, error) {
+		a, err := serverAccount(cfg)
+		return a.name == "" && !slices.ContainsFunc(localStorages(cfg), hasFile), err
+	})
+	return err == nil && isNew
 }
 
 // ownerOf returns the owner of a file, who in a container may have no entry in the user database.
