@@ -284,6 +284,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	case d == nil:
 		return status
 	}
+	for _, line := range plan.StartObstacles() {
+		f.say(e, line)
+	}
 	switch d, err = plan.Await(ctx, d); {
 	case err != nil:
 		return e.restoreFailed(f, location.Refuse("to see its state, run: "+restore.Command(plan.Config), "the restore is stored, but its result is unknown: %v", err))

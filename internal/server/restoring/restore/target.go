@@ -186,26 +186,46 @@ func (m *Mirror) dirs(s *Source) []string {
 // mounted.
 func (p *Plan) NewDirs() (all []string) {
 	all = []string{string(p.dir)}
-	for _, m := range append(p.restored(), filter(p.Mirrors, p.isUnused)...) {
-		for _, s := range m.Sources {
-			if s == m.target || m.mayCreateDirs(s) {
-				dirs := m.dirs(s)
-				if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates the blob directory itself
-					dirs[len(dirs)-1] = filepath.Dir(filepath.Clean(f.BlobDir))
-				}
-				all = append(all, dirs...)
-			}
-		}
+	for _, m := range p.restored() {
+		all = append(all, m.creatableDirs()...)
 	}
-	slices.Sort(all)
-	return slices.DeleteFunc(slices.Compact(all), osfile.TargetExists)
+	return missingDirs(all)
 }
 
-// isUnused reports whether m is left out of a restore because it has never had data. Only a backup can show that: without
-// one, the database may be lost, or on a disk that is not mounted, and must not start empty.
-func (p *Plan) isUnused(m *Mirror) bool {
+// creatableDirs returns the directories of the target, and of the backends that mayCreateDirs accepts.
+func (m *Mirror) creatableDirs() (all []string) {
+	for _, s := range m.Sources {
+		if s == m.target || m.mayCreateDirs(s) {
+			dirs := m.dirs(s)
+			if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates the blob directory itself
+				dirs[len(dirs)-1] = filepath.Dir(filepath.Clean(f.BlobDir))
+			}
+			all = append(all, dirs...)
+		}
+	}
+	return all
+}
+
+// missingDirs returns the dirs that do not exist, sorted and each once. It modifies dirs.
+func missingDirs(dirs []string) []string {
+	slices.Sort(dirs)
+	return slices.DeleteFunc(slices.Compact(dirs), osfile.TargetExists)
+}
+
+// StartObstacles describes the mirrors that the restore has left without data and directories. Only the operator knows
+// whether such a database was never used: its archive is also empty if the backup has never worked.
+func (p *Plan) StartObstacles() (lines []string) {
 	mayHaveData := func(s *Source) bool { return s.hasData() || s.unreadable() }
-	return slices.Contains(p.Untouched, m.Name) && m.hasSource((*Source).isBackup) && !m.hasSource(mayHaveData)
+	for _, m := range p.Mirrors {
+		if !slices.Contains(p.Untouched, m.Name) || m.hasSource(mayHaveData) {
+			continue
+		}
+		if dirs := missingDirs(m.creatableDirs()); len(dirs) > 0 {
+			lines = append(lines, fmt.Sprintf("mirror %s was not restored, and lacks directories; mount its disks or, only if it is to start empty, run: %s",
+				m.Name, running.InstallCommand(dirs...)))
+		}
+	}
+	return lines
 }
 
 // mayCreateDirs reports whether the restore may create the directories of s, although s is not the target.
