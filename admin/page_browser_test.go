@@ -263,6 +263,7 @@ func TestPageInABrowser(t *testing.T) {
 		"is truthful over HTTPS":               pageIsTruthfulOverHTTPS,
 		"is truthful behind a reverse proxy":   pageIsTruthfulBehindProxy,
 		"keeps a view on its mirror":           pageKeepsViewOnMirror,
+		"draws charts that have no series":     pageDrawsChartsWithoutSeries,
 		"keeps the order of the mirrors":       pageKeepsOrderOfMirrors,
 		"counts the blobs of a pack":           pageCountsBlobs,
 		"counts a blob of runzeo once":         pageCountsBlobOfRunzeoOnce,

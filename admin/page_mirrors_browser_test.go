@@ -151,3 +151,27 @@ func pageCountsBlobOfRunzeoOnce(t *testing.T, b *browser) {
 	b.awaitText(".tiles", "A pack would free")
 	b.want(`/A pack would free\s+10 KB/.test(document.querySelector('.tiles').innerText)`)
 }
+
+// pageDrawsChartsWithoutSeries has the page list percentiles that the series lack, as after the addition of a backend.
+func pageDrawsChartsWithoutSeries(t *testing.T, b *browser) {
+	s := newSite(t, admin.Config{}, "first", "second")
+	b.open(s.address + "/")
+	b.await("document.querySelector('[data-chart=percentiles] svg')")
+	var labels []string
+	b.run(&labels, `const redraw = async () => {
+			const { draw } = await import('./page/charts.js')
+			const mirrors = await (await fetch('page/hour')).json()
+			mirrors.main.percentiles = {}
+			draw(mirrors)
+			return [...document.querySelectorAll('[data-chart=percentiles] [role=img]')].map(chart => chart.ariaLabel)
+		}
+		return redraw()`)
+	if len(labels) == 0 {
+		t.Error("the page has no charts of percentiles")
+	}
+	for _, label := range labels {
+		if !strings.HasSuffix(label, "now unknown") {
+			t.Errorf("a chart without values is labeled %q", label)
+		}
+	}
+}
