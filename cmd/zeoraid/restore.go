@@ -187,6 +187,9 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	for _, warning := range plan.Warnings {
 		e.warn(restoreCommand, warning)
 	}
+	if !plan.Empty() && daemon.StaysRoot(ctx, cfg) {
+		e.warn(restoreCommand, "the restored files will belong to root; if the server runs as another user, first add to <runner>: user NAME")
+	}
 	confirmed := plan.With("-yes")
 	if plan.Empty() {
 		f.say(e, whyNoRestore(plan))
@@ -280,6 +283,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		return e.restoreFailed(f, err)
 	case d == nil:
 		return status
+	}
+	for _, line := range plan.StartObstacles() {
+		f.say(e, line)
 	}
 	switch d, err = plan.Await(ctx, d); {
 	case err != nil:
