@@ -43,7 +43,7 @@ type BlobLoader interface {
 	// OpenBlob opens the blob of the revision of oid that transaction serial wrote. It
 	// returns a [*NotFoundError] if there is no such blob. A mirror limits the silence of this call and
 	// of each read, so a storage that downloads the whole blob first calls [StillOpening] meanwhile.
-	// If the result is an [io.Seeker], its offsets must be those of the blob. (ZODB: loadBlob.)
+	// If the result is an [io.Seeker], the blob extends from its position to its end. (ZODB: loadBlob.)
 	OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error)
 }
 

@@ -27,9 +27,10 @@ type BlobReader interface {
 type blobReader struct {
 	ctx    context.Context
 	reopen func() (io.ReadCloser, error)
-	pos    int64 // of the caller
-	at     int64 // of source, which follows pos at the next read
-	size   int64 // -1 until it is known
+	seeker readers.Seeker // of source
+	pos    int64          // of the caller
+	at     int64          // of source, which follows pos at the next read
+	size   int64          // -1 until it is known
 
 	mu     sync.Mutex // guards changes of source against Close
 	source io.ReadCloser
@@ -48,7 +49,7 @@ func newBlobReader(ctx context.Context, source io.ReadCloser, loader BlobLoader,
 		}
 		return blob, err
 	}
-	return &blobReader{ctx: ctx, reopen: reopen, size: -1, source: source}
+	return &blobReader{ctx: ctx, reopen: reopen, seeker: readers.NewSeeker(source), size: -1, source: source}
 }
 
 // Read implements [io.Reader].
@@ -90,7 +91,7 @@ func (b *blobReader) Size() (int64, error) {
 	if b.size >= 0 {
 		return b.size, nil
 	}
-	if end, err := readers.Seek(b.source, 0, io.SeekEnd); err == nil {
+	if end, err := b.seeker.TrySeek(0, io.SeekEnd); err == nil {
 		b.at = end
 	} else if err := b.skipTo(math.MaxInt64); err != io.EOF {
 		return 0, err
@@ -113,7 +114,7 @@ func (b *blobReader) moveTo(pos int64) error {
 }
 
 func (b *blobReader) trySeek(pos int64) bool {
-	_, err := readers.Seek(b.source, pos, io.SeekStart)
+	_, err := b.seeker.TrySeek(pos, io.SeekStart)
 	if err == nil {
 		b.at = pos
 	}
@@ -132,6 +133,7 @@ func (b *blobReader) restart() error {
 	if err != nil {
 		return err
 	}
+	b.seeker = readers.NewSeeker(unused)
 	b.mu.Lock()
 	if b.closed {
 		err = fs.ErrClosed

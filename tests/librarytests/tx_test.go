@@ -3,6 +3,7 @@ package librarytests
 import (
 	"bytes"
 	"context"
+	"encoding/hex"
 	"errors"
 	"io"
 	"io/fs"
@@ -22,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -216,7 +218,7 @@ func (w blobWrapper) OpenBlob(ctx context.Context, oid storage.OID, serial stora
 type hookedBlob struct {
 	io.ReadSeekCloser
 	read func([]byte) (int, error)
-	seek func() error
+	seek func(offset int64, whence int) (int64, error)
 }
 
 func (b hookedBlob) Read(p []byte) (int, error) {
@@ -228,7 +230,7 @@ func (b hookedBlob) Read(p []byte) (int, error) {
 
 func (b hookedBlob) Seek(offset int64, whence int) (int64, error) {
 	if b.seek != nil {
-		return 0, b.seek()
+		return b.seek(offset, whence)
 	}
 	return b.ReadSeekCloser.Seek(offset, whence)
 }
@@ -267,23 +269,62 @@ func TestRangeContinuesOnAnotherBackendWithoutReadingItsBeginning(t *testing.T) 
 	})
 }
 
+// breakingMidway fails after 1,000 bytes.
+func breakingMidway(blob io.ReadSeekCloser) io.ReadCloser {
+	start := io.MultiReader(io.LimitReader(blob, 1000), iotest.ErrReader(errors.New("bad sector")))
+	return hookedBlob{ReadSeekCloser: blob, read: start.Read}
+}
+
+// fileWithHeader returns a file that holds a header and blob, and is positioned after the header.
+func fileWithHeader(t *testing.T, header string, blob io.ReadCloser) io.ReadSeekCloser {
+	file := bytes.NewReader(append([]byte(header), must(io.ReadAll(blob))(t)...))
+	must(file.Seek(int64(len(header)), io.SeekStart))(t)
+	return struct {
+		io.ReadSeeker
+		io.Closer
+	}{file, blob}
+}
+
+func TestRangesExcludeTheHeaderOfABlobsFile(t *testing.T) {
+	t.Parallel()
+	plain := func(t *testing.T) storage.Backend {
+		return wrappedBackend("b", func(blob io.ReadSeekCloser) io.ReadCloser { return fileWithHeader(t, "header", blob) })
+	}
+	for name, open := range map[string]func(*testing.T) storage.Storage{
+		"alone":       func(t *testing.T) storage.Storage { return must(plain(t).Open(t.Context()))(t) },
+		"in a mirror": func(t *testing.T) storage.Storage { return mirrorOf(t, plain(t)) },
+		"after the failure of a backend with another header": func(t *testing.T) storage.Storage {
+			breaking := func(blob io.ReadSeekCloser) io.ReadCloser { return breakingMidway(fileWithHeader(t, "v2", blob)) }
+			return mirrorOf(t, wrappedBackend("a", breaking), plain(t))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := open(t)
+			content := storeRandomBlob(t, s, 50000)
+			viewBlob(t, s, func(blob storage.BlobReader) {
+				wantRange(t, blob, content, 0, 100)
+				wantRange(t, blob, content, 40000, 2000)
+				wantRange(t, blob, content, 0, 100)
+				if size, err := blob.Size(); err != nil || size != int64(len(content)) {
+					t.Errorf("the size is %d, %v", size, err)
+				}
+			})
+		})
+	}
+}
+
 func TestReadFromTheStartContinuesWithoutSeeking(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		breaking := func(blob io.ReadSeekCloser) io.ReadCloser {
-			start := io.MultiReader(io.LimitReader(blob, 1000), iotest.ErrReader(errors.New("bad sector")))
-			return hookedBlob{ReadSeekCloser: blob, read: start.Read}
-		}
-		afterHeader := func(blob io.ReadSeekCloser) io.ReadCloser {
-			const header = "header"
-			file := bytes.NewReader(append([]byte(header), must(io.ReadAll(blob))(t)...))
-			must(file.Seek(int64(len(header)), io.SeekStart))(t)
+		decoding := func(blob io.ReadSeekCloser) io.ReadCloser { // it inherits the Seek of its file
+			file := strings.NewReader(hex.EncodeToString(must(io.ReadAll(blob))(t)))
 			return struct {
-				io.ReadSeeker
+				io.Reader
+				io.Seeker
 				io.Closer
-			}{file, blob}
+			}{hex.NewDecoder(file), file, blob}
 		}
-		m := mirrorOf(t, wrappedBackend("a", breaking), wrappedBackend("b", afterHeader))
+		m := mirrorOf(t, wrappedBackend("a", breakingMidway), wrappedBackend("b", decoding))
 		content := storeRandomBlob(t, m, 50000)
 		viewBlob(t, m, func(blob storage.BlobReader) { wantRange(t, blob, content, 0, len(content)) })
 	})
@@ -323,15 +364,18 @@ func TestRangeDoesNotEndEarlyOnAShorterCopy(t *testing.T) {
 
 func TestSeekThatFailsOrHangsOnlyCostsTime(t *testing.T) {
 	t.Parallel()
-	for _, hangs := range []bool{false, true} {
+	for _, c := range []struct{ hangs, atOpening bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
 		synctest.Test(t, func(t *testing.T) {
 			released := make(chan struct{})
 			defer close(released)
-			seek := func() error {
-				if hangs {
+			seek := func(offset int64, whence int) (int64, error) {
+				if readers.IsQuery(offset, whence) && !c.atOpening {
+					return 0, nil
+				}
+				if c.hangs {
 					<-released
 				}
-				return errors.New("cannot seek")
+				return 0, errors.New("cannot seek")
 			}
 			wrap := func(blob io.ReadSeekCloser) io.ReadCloser { return hookedBlob{ReadSeekCloser: blob, seek: seek} }
 			m := mirrorOf(t, wrappedBackend("a", wrap), memstorage.Backend("b"))
@@ -340,7 +384,7 @@ func TestSeekThatFailsOrHangsOnlyCostsTime(t *testing.T) {
 				wantRange(t, blob, content, 40000, 100)
 				wantRange(t, blob, content, 100, 100)
 			})
-			if state := m.Status().Backends[0].State; !hangs && state != raidstorage.StateInSync {
+			if state := m.Status().Backends[0].State; !c.hangs && state != raidstorage.StateInSync {
 				t.Errorf("a backend that cannot seek is %v", state)
 			}
 		})

@@ -238,7 +238,7 @@ type checkedReader struct {
 
 	pos     int64 // of the next byte that Read returns
 	moved   bool  // TrySeek has changed pos, and rest has yet to follow
-	seeks   bool  // TrySeek has been called, so the last chunk may not be the end
+	seeks   bool  // TrySeek has moved it, so the last chunk may not be the end
 	reached int   // the chunk after the furthest one that was read
 }
 

@@ -11,6 +11,9 @@ import (
 // TrySeek serves [readers.Seek]. It does no I/O, and later reads check only the chunks that they return. It is unsupported
 // for copies and direct reads, which read ahead and compute sums, and once the last chunk has closed the file.
 func (r *checkedReader) TrySeek(offset int64, whence int) (int64, error) {
+	if readers.IsQuery(offset, whence) {
+		return r.pos, nil
+	}
 	size := r.f.info.Size()
 	pos, err := readers.Target(r.pos, size, offset, whence)
 	if err != nil {

@@ -24,6 +24,36 @@ func Seek(r io.Reader, offset int64, whence int) (int64, error) {
 	return 0, errors.ErrUnsupported
 }
 
+// Seeker seeks in the blob of a storage. The blob begins where its reader was at the opening, which may be after a header.
+type Seeker struct {
+	r     io.Reader // nil if it cannot seek
+	start int64
+}
+
+// NewSeeker returns the Seeker of a blob that has not been read yet.
+func NewSeeker(blob io.Reader) Seeker {
+	start, err := Seek(blob, 0, io.SeekCurrent)
+	if err != nil {
+		return Seeker{}
+	}
+	return Seeker{blob, start}
+}
+
+// TrySeek is [Seek] with the offsets of the blob. The target must not be negative.
+func (s Seeker) TrySeek(offset int64, whence int) (int64, error) {
+	if whence == io.SeekStart {
+		offset += s.start
+	}
+	pos, err := Seek(s.r, offset, whence)
+	if err != nil {
+		return 0, err
+	}
+	return pos - s.start, nil
+}
+
+// IsQuery reports whether the arguments of [io.Seeker] only ask for the position, as [NewSeeker] does for each blob.
+func IsQuery(offset int64, whence int) bool { return offset == 0 && whence == io.SeekCurrent }
+
 // Skip moves r from its start to offset. It returns an error if r is shorter.
 func Skip(r io.Reader, offset int64) error {
 	if offset == 0 {

@@ -36,21 +36,29 @@ func (s *Storage) openBlob(ctx context.Context, req request, open func(context.C
 	}
 	st := s.newStream(ctx, OpBlob, policy)
 	st.watchdog.Arm()
-	raw, err := await(st.ctx, s.r, OpBlob, open, func(late io.ReadCloser) { _ = late.Close() }) // it was not read
+	b, err := await(st.ctx, s.r, OpBlob, func(ctx context.Context) (*blob, error) {
+		raw, err := open(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return &blob{stream: st, raw: raw, seeker: readers.NewSeeker(raw)}, nil
+	}, func(late *blob) { _ = late.raw.Close() }) // it was not read
 	st.watchdog.Disarm()
 	if err = s.judgeRequest(ctx, OpBlob, req, st.watchdog.Explain(err)); err != nil {
 		st.watchdog.Stop()
 		return nil, err
 	}
-	_, plainFile := raw.(*os.File) // its reads have no timeout
-	_, preloaded := raw.(readers.Preloaded)
-	return &blob{stream: st, raw: raw, prompt: preloaded || s.r.can.Prompt && !plainFile}, nil
+	_, plainFile := b.raw.(*os.File) // its reads have no timeout
+	_, preloaded := b.raw.(readers.Preloaded)
+	b.prompt = preloaded || s.r.can.Prompt && !plainFile
+	return b, nil
 }
 
 // blob is an open blob of a backend. Close may be called during a Read.
 type blob struct {
 	*stream
 	raw     io.ReadCloser
+	seeker  readers.Seeker // of raw
 	prompt  bool
 	closed  atomic.Bool
 	running atomic.Int32 // reads in other goroutines
@@ -98,13 +106,13 @@ func (b *blob) TrySeek(offset int64, whence int) (int64, error) {
 	case b.hung != nil:
 		return 0, errors.ErrUnsupported
 	case b.prompt:
-		return readers.Seek(b.raw, offset, whence)
+		return b.seeker.TrySeek(offset, whence)
 	}
 	ctx, cancel := b.waitContext()
 	defer cancel()
 	b.watchdog.Arm()
 	pos, err := abandonable(ctx, b.s.r, OpBlob, func(context.Context) (int64, error) {
-		if pos, err := readers.Seek(b.raw, offset, whence); err == nil {
+		if pos, err := b.seeker.TrySeek(offset, whence); err == nil {
 			return pos, nil
 		}
 		return 0, errors.ErrUnsupported
@@ -169,7 +177,7 @@ func Resuming(first io.ReadCloser, next func(failure error) io.ReadCloser) io.Re
 type resuming struct {
 	next   func(error) io.ReadCloser
 	offset int64 // of the next byte
-	seeks  bool  // TrySeek has been called
+	seeks  bool  // TrySeek has been asked to move
 
 	mu     sync.Mutex // guards the fields below, because Close may race with Read
 	blob   io.ReadCloser
@@ -199,6 +207,9 @@ func (b *resuming) Read(p []byte) (int, error) {
 
 // TrySeek serves [readers.Seek].
 func (b *resuming) TrySeek(offset int64, whence int) (int64, error) {
+	if readers.IsQuery(offset, whence) {
+		return b.offset, nil
+	}
 	b.seeks = true
 	blob, _ := b.current()
 	pos, err := readers.Seek(blob, offset, whence)
@@ -232,7 +243,7 @@ func (b *resuming) resume(failure error) bool {
 }
 
 // skip moves another copy to the current offset. Only a caller that seeks relies on the Seek of a backend's reader, which
-// may be that of a file with a header.
+// may have inherited it from the file that it decodes.
 func (b *resuming) skip(blob io.Reader) error {
 	if b.seeks {
 		return readers.Skip(blob, b.offset)
