@@ -108,7 +108,7 @@ func (b *builder) storagePath(s *section, key string, field *string) (Pos, bool)
 // optionalDirPath reads a path, and only warns if its directory is missing.
 func (b *builder) optionalDirPath(s *section, key string, field *string) (Pos, bool) {
 	pos, ok := read(s, key, field, b.l.parsePlainPath)
-	if ok && !b.onOtherHost() {
+	if ok && !b.onOtherHost() && !b.l.terse {
 		path := *field
 		if err := b.l.prober.Probe(path); err != nil {
 			b.warnings.add(pos, key+": "+err.Error(), "")
@@ -206,7 +206,7 @@ func (b *builder) wrapped(n *node, scope string) Kind {
 
 // adviceFor is pathAdvice for a path of the current storage. It has none if the disk hangs.
 func (b *builder) adviceFor(path string) string {
-	if b.onOtherHost() {
+	if b.onOtherHost() || b.hasRun && b.l.terse {
 		return ""
 	}
 	advice, _ := tempdir.Call(b.l.disks, path, func() (string, error) { return pathAdvice(path), nil }, nil)

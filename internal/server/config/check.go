@@ -41,7 +41,7 @@ func Check(path string, opts Options) (*Report, error) {
 func (l *loader) check(path string, watch *readiness.Watch) (*Report, error) {
 	c := checker{watch: cmp.Or(watch, readiness.NewWatch()), running: watch != nil}
 	c.watch.Result = readiness.Result{Archives: make(map[string]string)}
-	l.disks = &c.watch.Disks
+	l.disks, l.terse = &c.watch.Disks, c.running
 	b, root, err := l.loadFile(path)
 	if err != nil && !c.running {
 		return nil, err
@@ -214,8 +214,11 @@ func (c checker) key(report reporter, section Pos, key string, err error) {
 	}
 }
 
-// unlessHung returns the result of check, or an error if the disk of path hangs.
+// unlessHung returns the result of check, or an error if the disk of path hangs. path may be empty.
 func (c checker) unlessHung(path string, check func(path string) error) error {
+	if path == "" {
+		return nil
+	}
 	_, err := inspect(c, path, func() (any, error) { return nil, check(path) })
 	return err
 }
@@ -355,7 +358,7 @@ func (c checker) checkFile(path string, kind fs.FileMode) error {
 
 // checkDir checks that a directory can be written, or created with its parents. path may be empty.
 func checkDir(path string) error {
-	if path == "" {
+	if path == "" || syscall.Access(path+"/", accessWrite|accessSearch) == nil { // the slash requires a directory
 		return nil
 	}
 	switch info, err := os.Stat(path); {

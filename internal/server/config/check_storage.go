@@ -206,6 +206,7 @@ func (c checker) mirror(v Storage, m *Mirror, required bool) {
 	if c.needed(m.StateDir, func() error { return nil }) != nil { // it hangs, which has been reported
 		return
 	}
+	firstStart := cluster == nil && !hasRecord(m.StateDir) // it needs all full backends
 	for _, backend := range m.Members {
 		c := c.about(cmp.Or(c.topic.Subject, MemberName(v.Name, backend.Name)))
 		switch {
@@ -213,7 +214,6 @@ func (c checker) mirror(v Storage, m *Mirror, required bool) {
 		case DirToCreate(m, backend) != "":
 			c.key(c.fail, backend.Pos, "path", checkDir(DirToCreate(m, backend)))
 		default:
-			firstStart := cluster == nil && !hasRecord(m.StateDir) // it needs all full backends
 			required := required && firstStart && backend.Role == storage.RoleFull
 			if inner, ok := backend.Kind.(*Mirror); ok {
 				c.stateDir(backend.Pos, inner, c.unavailable(required))
@@ -221,7 +221,7 @@ func (c checker) mirror(v Storage, m *Mirror, required bool) {
 			c.storage(backend, required)
 		}
 	}
-	if cluster == nil && !c.running && !hasRecord(m.StateDir) {
+	if firstStart && !c.running {
 		c.emptyBackends(v.Name, m)
 	}
 }

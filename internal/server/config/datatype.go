@@ -261,6 +261,9 @@ func pathAdvice(path string) string {
 
 // splitMissing splits path before its first element that does not exist. missing is empty if all of them do.
 func splitMissing(path string) (dir, missing string) {
+	if _, err := os.Stat(path); err == nil {
+		return path, ""
+	}
 	end := 0
 	for element := range strings.SplitAfterSeq(path, "/") {
 		if !mayExist(path[:end+len(element)]) {

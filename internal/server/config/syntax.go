@@ -324,6 +324,7 @@ type loader struct {
 	files    int
 	omitted  bool // whether an %include that could hold storages has failed
 	partial  bool // faults may be ignored, so a failed %define must also fail its uses
+	terse    bool // warnings are not shown, so no disk is read just for one
 	faults   faults
 	disks    *tempdir.Disks    // for looking at paths on disks that may hang
 	prober   *fileproc.Process // Options.FileProcess, or nil if it is not needed
