@@ -13,18 +13,16 @@ import (
 func OnReadOnlyDisk(path string) bool { return refusesWrites(path, OpenRegular) }
 
 func refusesWrites(path string, open func(string, int, os.FileMode) (*os.File, error)) bool {
-	const readOnly = 1 // ST_RDONLY
-	var st syscall.Statfs_t
-	if syscall.Statfs(path, &st) == nil && st.Flags&readOnly != 0 {
-		return true
-	}
-	// Since Linux 6.12, ext4 stops writing after an error without setting that flag. Opening for
+	// Since Linux 6.12, ext4 stops writing after an error without setting ST_RDONLY. Opening for
 	// writing detects it, changes nothing, and does not block on a frozen file system.
 	f, err := open(path, os.O_WRONLY|syscall.O_NONBLOCK, 0)
 	if err == nil {
 		_ = f.Close() // nothing was written
+		return false
 	}
-	return errors.Is(err, syscall.EROFS)
+	const readOnly = 1      // ST_RDONLY
+	var st syscall.Statfs_t // another error, such as a lack of permission, may hide EROFS
+	return errors.Is(err, syscall.EROFS) || syscall.Statfs(path, &st) == nil && st.Flags&readOnly != 0
 }
 
 // Identity returns a string with the file's device, inode and change time, for detecting that a
