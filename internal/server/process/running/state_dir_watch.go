@@ -2,6 +2,7 @@ package running
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
+	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 
 const (
@@ -33,11 +35,16 @@ type stateDirWatch struct {
 }
 
 // watchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
-func watchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
+// Each probe reads the note of the referrers, and passes it to offer if it exists.
+func watchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration, offer func(json.RawMessage)) io.Closer {
 	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
 	w.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(stateDirPoll)) {
-			if err := w.probe(ctx, timeout); ctx.Err() == nil {
+			referrers, err := w.probe(ctx, timeout)
+			if err == nil && referrers != nil {
+				offer(referrers)
+			}
+			if ctx.Err() == nil {
 				w.warn(err)
 			}
 		}
@@ -45,15 +52,15 @@ func watchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.
 	return w
 }
 
-func (w *stateDirWatch) probe(ctx context.Context, timeout time.Duration) error {
-	return w.guard.Do(ctx, timeout, func() (err error) {
+func (w *stateDirWatch) probe(ctx context.Context, timeout time.Duration) (json.RawMessage, error) {
+	return diskguard.Call(ctx, w.guard, timeout, func() (referrers json.RawMessage, err error) {
 		// The next write reports faults other than a hang.
 		_, _ = osfile.ReadUncached(filepath.Join(w.dir, "membership.json"), 1)
 		if notes, ok := w.m.Notebook(); ok { // waits behind a write, which a frozen file system blocks
-			_, err = notes.ReadNote(ctx, "probe")
+			referrers, err = notes.ReadNote(ctx, statekinds.Referrers)
 		}
-		return err
-	})
+		return referrers, err
+	}, nil)
 }
 
 func (w *stateDirWatch) warn(err error) {

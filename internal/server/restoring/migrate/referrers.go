@@ -8,7 +8,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"slices"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
@@ -84,30 +82,44 @@ func (c *referrerCopier) write(path string, referrers json.RawMessage) error {
 	return err
 }
 
-// standaloneCopier copies the referrers of a standalone server's mirror until it is closed.
-type standaloneCopier struct {
+// Copier copies the referrers of a standalone server's mirror until it is closed.
+type Copier struct {
+	offers chan json.RawMessage
 	stop   func()
 	update func(context.Context)
 }
 
-// StartCopier keeps the copies of a standalone server up to date until the result is closed. It reads through
-// the mirror, because the file in the state directory may be that of an old disk. It leaves disabled backends alone.
-func (m Mirror) StartCopier(mirror *raidstorage.Mirror, logger *slog.Logger) io.Closer {
+// StartCopier keeps the copies of a standalone server up to date with the offers that the result gets. Those must be read
+// through the mirror, because the file in the state directory may be that of an old disk. It leaves disabled backends alone.
+func (m Mirror) StartCopier(mirror *raidstorage.Mirror, logger *slog.Logger) *Copier {
 	book, _ := mirror.Notebook() // a state directory is one
 	isDisabled := func(backend string) bool { return slices.Contains(mirror.Status().Membership.Disabled, backend) }
 	copier := referrerCopier{isStandalone: true, isDisabled: isDisabled, logger: logger}
 	read := func(ctx context.Context) (json.RawMessage, error) { return book.ReadNote(ctx, statekinds.Referrers) }
-	s := &standaloneCopier{update: func(ctx context.Context) { copier.update(ctx, m, read) }}
+	s := &Copier{offers: make(chan json.RawMessage, 1), update: func(ctx context.Context) { copier.update(ctx, m, read) }}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
-		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(referrersInterval)) {
-			s.update(ctx)
+		for {
+			select {
+			case text := <-s.offers:
+				copier.update(ctx, m, func(context.Context) (json.RawMessage, error) { return text, nil })
+			case <-ctx.Done():
+				return
+			}
 		}
 	})
 	return s
 }
 
+// Offer has the copies compared with referrers. It does not wait, so the caller must repeat it.
+func (s *Copier) Offer(referrers json.RawMessage) {
+	select {
+	case s.offers <- referrers:
+	default:
+	}
+}
+
 // Close copies the last change. It never fails, because the state directory has the original.
-func (s *standaloneCopier) Close() error {
+func (s *Copier) Close() error {
 	s.stop()
 	ctx, cancel := context.WithTimeout(context.Background(), lastCopyTimeout)
 	defer cancel()
