@@ -8,6 +8,7 @@ import (
 	"context"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
@@ -98,9 +99,21 @@ func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.
 		return nil
 	}
 	stop := background.Go(ctx, func(ctx context.Context) {
-		for ctx.Err() == nil {
-			note(haltOf(m))
-			_ = backoff.Sleep(ctx, backoff.UntilTick(decisionInterval))
+		for events := m.Watch(ctx); ctx.Err() == nil; {
+			halt := haltOf(m)
+			note(halt)
+			interval := decisionInterval
+			if halt == nil && noted == nil {
+				interval = checkInterval // the loss of a backend is an event, but a contradiction is not
+			}
+			select {
+			case _, isOpen := <-events:
+				if !isOpen {
+					events = nil
+				}
+			case <-time.After(backoff.UntilTick(interval)):
+			case <-ctx.Done():
+			}
 		}
 	})
 	return func() {
