@@ -141,6 +141,9 @@ func (r *round) targets(m *member) (all []sites.Target) {
 
 // hasReferred reports whether the survey of from has a reference that can mean to.
 func (r *round) hasReferred(from, to *member) bool {
+	if len(r.surveyOf(from).Samples) == 0 { // each round asks for all pairs, and most storages refer to no other
+		return false
+	}
 	return slices.ContainsFunc(r.targets(from), func(t sites.Target) bool { return t.Includes(to.name) })
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -160,7 +161,7 @@ func (s *standalone) describeStandalone(v *readiness.Server) {
 	v.Records, v.Places = make(map[string]string), dataPlaces(s.current.Load())
 	for name, dir := range s.openStateDirs() {
 		v.StateFiles = append(v.StateFiles, filepath.Join(dir, "lock"))
-		if record := s.opened.Mirrors[name].Status().Membership; record.Epoch > 0 {
+		if record := running.Outline(s.opened.Mirrors[name]).Membership; record.Epoch > 0 {
 			v.Records[name] = record.Mirror
 		}
 	}

@@ -5,7 +5,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/replica/health"
 )
 
-// Outline returns only Condition, Blocked, and each backend's Name, State and Reason, which is cheap enough for a poll.
+// Outline returns only Condition, Blocked, the record's Mirror and Epoch, and each backend's Name, State and Reason,
+// which is cheap enough for a poll.
 func Outline(m *raidstorage.Mirror) raidstorage.Status {
 	return health.Of(m).(interface{ Outline() raidstorage.Status }).Outline()
 }
