@@ -119,16 +119,19 @@ func (d download) open() (io.ReadCloser, error) {
 func (d download) check(blob io.Reader) (data []byte, size int64, err error) {
 	buf := d.c.srv.blobBuffer()
 	defer d.c.srv.blobBuffers.Put(buf)
+	var kept [][]byte // in recycled buffers, because a larger blob would leave them as garbage
 	for d.c.ctx.Err() == nil {
 		chunk, end, err := readChunk(blob, buf)
 		size += int64(len(chunk))
-		if size <= maxBufferedBlob {
-			data = append(data, chunk...)
-		} else {
-			data = nil
-		}
-		if end || err != nil {
-			return data, size, err
+		switch {
+		case err != nil || end && size > maxBufferedBlob:
+			return nil, size, err
+		case end:
+			return slices.Concat(append(kept, chunk)...), size, nil
+		case size <= maxBufferedBlob:
+			kept = append(kept, chunk)
+			buf = d.c.srv.blobBuffer()
+			defer d.c.srv.blobBuffers.Put(buf)
 		}
 	}
 	return nil, 0, context.Cause(d.c.ctx)
