@@ -22,8 +22,8 @@ const (
 	timeout = 4 * time.Second
 	// writeTimeout bounds a write, for which only one client waits. A busy disk delays writes more.
 	writeTimeout = 10 * time.Second
-	// maxDirs is the number of directories above which idle ones are forgotten.
-	maxDirs = 64
+	// maxDirs is the number of directories above which idle ones are forgotten. The checks of a server use about five for each mirror.
+	maxDirs = 1024
 	// ampleFree is the free space above which a disk is used without trying others. The size of the
 	// file is not known in advance.
 	ampleFree = 1 << 30
