@@ -3,7 +3,6 @@ package config
 import (
 	parsed "github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
-	"github.com/zeoraid/raidstorage/internal/services/backups"
 )
 
 // Server is the <zeo> section. It has these methods:
@@ -42,9 +41,6 @@ type TemporaryStorage = parsed.TemporaryStorage
 
 // Backup is a <backup> section: a continuous backup of a mirror.
 type Backup = parsed.Backup
-
-// BackupStatus describes a running [Backup]. It has a Name and a URL, and embeds an archive.Status.
-type BackupStatus = backups.Status
 
 // PackSchedule says when a mirror is packed (Calendar), how much history is kept (Retention), and how
 // late a pack may start (Window). The zero value turns scheduled packs off.
