@@ -11,7 +11,6 @@ func serverWiring() []string {
 	return []string{
 		"admin.Client.Expect", "admin.Config.DialLeader", "admin.Config.Identity", "admin.Config.Startup",
 		"config.Backup.FileProcess", "config.Cluster.Agreed", "config.Log.FileProcess",
-		"config.Options.FileProcess", "config.Options.Watch",
 	}
 }
 
@@ -19,7 +18,7 @@ func serverWiring() []string {
 func TestUsersCanNameTheTypeOfEachPublicField(t *testing.T) {
 	t.Parallel()
 	var public []*types.TypeName
-	nameable := make(map[*types.TypeName]bool)
+	nameable := make(map[string]bool) // by full name, because a package may have been loaded twice
 	for _, pkg := range checked(t) {
 		if internal(pkg) || pkg.Name() == "main" {
 			continue
@@ -30,8 +29,8 @@ func TestUsersCanNameTheTypeOfEachPublicField(t *testing.T) {
 				continue
 			}
 			public = append(public, o)
-			if named, ok := types.Unalias(o.Type()).(*types.Named); ok {
-				nameable[named.Obj()] = true
+			if named, ok := types.Unalias(o.Type()).(*types.Named); ok && inModule(named.Obj().Pkg()) {
+				nameable[fullName(named.Obj())] = true
 			}
 		}
 	}
@@ -39,13 +38,15 @@ func TestUsersCanNameTheTypeOfEachPublicField(t *testing.T) {
 		for _, f := range publicFields(o.Type(), nil) {
 			field := short(o.Pkg()) + "." + o.Name() + "." + f.Name()
 			for _, used := range namedTypes(f.Type()) {
-				if inModule(used.Pkg()) && !nameable[used] && !slices.Contains(serverWiring(), field) {
+				if inModule(used.Pkg()) && !nameable[fullName(used)] && !slices.Contains(serverWiring(), field) {
 					t.Errorf("%s has the type %s, for which no public package has a name", field, word(used.Type()))
 				}
 			}
 		}
 	}
 }
+
+func fullName(o *types.TypeName) string { return o.Pkg().Path() + "." + o.Name() }
 
 // publicFields returns the exported fields of a struct, with those that it gets through unexported embedded fields.
 // outer holds the enclosing structs, and ends the descent into a recursive one.
