@@ -114,7 +114,7 @@ type Config struct {
 	// why that is unknown. It must not block. See [Mirror.Pack]. Package backup sets it, and Archives.
 	PackLimit func() (TID, error)
 
-	siblingsOption // only the zeoraid server sets it
+	siblingsOption //lint:ignore U1000 the zeoraid server sets it through siblings.Configure
 
 	// Archives, if not nil, returns the archives of the mirror's backups, with which a
 	// verification compares and repairs blobs. It must not block. See [Mirror.Verify].

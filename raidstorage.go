@@ -69,7 +69,7 @@ type Mirror struct {
 	healthLink  // for package zeoserver
 	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 	siblingsLink
-	nativeLink // for View and Transact, and for an outer mirror
+	nativeLink //lint:ignore U1000 View, Transact and an outer mirror find it by its methods
 
 	belowCodec bool               // a codec above the mirror may encode its records
 	disks      *turns.Disks       // for its backends

@@ -126,7 +126,7 @@ type Options struct {
 type Storage struct {
 	siblingsLink
 	codecLink
-	nativeLink  // for mirrors, View and Transact
+	nativeLink  //lint:ignore U1000 mirrors, View and Transact find it by its methods
 	privateLink //lint:ignore U1000 the commands use it through opening.Private
 
 	data  *logfile.Log

@@ -40,7 +40,7 @@ type Storage struct {
 
 	name       string
 	opened     atomic.Pointer[handle]
-	nativeLink // for mirrors, View and Transact
+	nativeLink //lint:ignore U1000 mirrors, View and Transact find it by its methods
 	codecLink
 }
 

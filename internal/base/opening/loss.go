@@ -8,7 +8,7 @@ type LossOffer struct{ text string }
 // OfferLoss returns the offer that has the given text.
 func OfferLoss(text string) LossOffer { return LossOffer{text} }
 
-func (o LossOffer) offeredLoss() string { return o.text }
+func (o LossOffer) offeredLoss() string { return o.text } //lint:ignore U1000 the errors of other packages embed it
 
 // OfferedLoss returns the part of the message of err that offers to give up data, or "".
 func OfferedLoss(err error) string {

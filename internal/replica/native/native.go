@@ -66,8 +66,8 @@ type Host interface {
 
 // Link is embedded in a storage so that [Of] and [txlink.Of] find it. It adds no exported name.
 type Link struct {
-	txLink
-	offer atomic.Pointer[offer]
+	txLink //lint:ignore U1000 txlink.Of finds it by its method
+	offer  atomic.Pointer[offer]
 }
 
 // txLink is embedded under this name to keep the field unexported.
@@ -84,7 +84,7 @@ type Linked interface {
 	nativeLink() *Link
 }
 
-func (l *Link) nativeLink() *Link { return l }
+func (l *Link) nativeLink() *Link { return l } //lint:ignore U1000 the storages of other packages implement Linked with it
 
 // Offer makes [Of] return b for s. A mirror does not notice an offer that is made after it has opened s.
 func Offer(s Linked, b Backend) { s.nativeLink().offer.Store(&offer{b, s}) }
