@@ -221,6 +221,7 @@ func TestRunbooksChooseTheHistoryOfADivergedBackend(t *testing.T) {
 func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 	s := newRunbookSite(t)
 	c, catalog := client(t, s.zeo), openMirrorClient(t, s.zeo, "catalog")
+	defer catalog.Close()
 	commitRecords(t, c, 20, "admin", "/Plone/import", map[storage.OID]string{examplePortal: examplePortalRecord(0x5c21)})
 	root := exampleRecord("persistent.mapping\nPersistentMapping", "", map[string]storage.OID{"entry": 0x77, "news": exampleNews, "logo": exampleLogo})
 	entry := exampleRecord("site\nEntry", "", nil)
