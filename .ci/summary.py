@@ -4,7 +4,7 @@
 
 Prints a line per package, and all output of what failed; of the race detector's reports
 all, first, as go test may count one to a test that passed. Appends the names of the
-tests that passed to the file PASSED, and the last messages of those that did not to CAUSES.
+tests that passed to the file PASSED, and the first errors of those that did not to CAUSES.
 Exits with 1 if a test failed, was skipped or did not finish, a package did not build, or
 nothing was tested.
 """
@@ -16,12 +16,12 @@ import sys
 
 # A report stands between two such lines. Lines of other tests may come in between.
 RACE = re.compile(r"^={18}\n.*?^={18}$", re.MULTILINE | re.DOTALL)
-# The first line of a message. A test may print long logs after the one that made it fail.
-MESSAGE = re.compile(r"^(?: {4}\S+\.go:\d+: |panic: |fatal error: |SIG[A-Z]+: ).{0,300}", re.MULTILINE)
+CRASH = re.compile(r"panic: |fatal error: |SIG[A-Z]+: ")
 
 
 def main(events, passed, causes):
     output = collections.defaultdict(list)
+    errors = collections.defaultdict(list)  # without the logs that a test prints after them
     results = collections.defaultdict(collections.Counter)
     bad = []
     running = set()
@@ -32,6 +32,8 @@ def main(events, passed, causes):
             package = event.get("Package") or event.get("ImportPath", "?")
             if action in ("output", "build-output"):
                 output[package, test].append(event["Output"])
+                if event.get("OutputType", "").startswith("error") or CRASH.match(event["Output"]):
+                    errors[package, test].append(event["Output"][:600].rstrip())
             elif action in ("run", "cont"):
                 running.add((package, test))
             elif action == "pause":
@@ -59,9 +61,8 @@ def main(events, passed, causes):
                 print("\n*** %s\n%s" % (package, report))
     for package, test, what in bad:
         print("\n*** %s %s %s" % (package, test or "", what))
-        text = "".join(output[package, test])
-        print(text)
-        messages = MESSAGE.findall(text)[-6:]
+        print("".join(output[package, test]))
+        messages = errors[package, test][:8]
         if messages:
             with open(causes, "a") as f:
                 print("%s %s" % (package, test or ""), *messages, sep="\n", file=f)
