@@ -12,9 +12,10 @@ import (
 
 // session is what the buckets of one transaction share. It keeps changed nodes decoded, and writes each once.
 type session struct {
-	tx    *storage.Tx
-	cache *cache
-	err   error // of a write, which may have left a tree half changed
+	tx     *storage.Tx
+	cache  *cache
+	peekAt peekFunc
+	err    error // of a write, which may have left a tree half changed
 
 	edited map[storage.OID]*btrees.Node
 	edits  int // shows an iterator that its leaf may be outdated
@@ -35,8 +36,11 @@ func sessionOf(tx *storage.Tx, write bool) (*session, error) {
 	return opening.Private[*storage.Tx]().Attached(tx, write, newSession)
 }
 
-func newSession(tx *storage.Tx, shared *cache) *session {
-	return &session{tx: tx, cache: shared, leafSize: maxLeaf, innerSize: maxInner}
+// peekFunc returns a record without copying it.
+type peekFunc = func(*storage.Tx, storage.OID) ([]byte, error)
+
+func newSession(tx *storage.Tx, shared *cache, peek peekFunc) *session {
+	return &session{tx: tx, cache: shared, peekAt: peek, leafSize: maxLeaf, innerSize: maxInner}
 }
 
 // Flush writes the changed nodes. The transaction calls it after its function has succeeded.
@@ -72,7 +76,7 @@ func (s *session) fail(err error) error {
 
 // peek returns the record of oid, which must not be modified.
 func (s *session) peek(oid storage.OID) ([]byte, error) {
-	return opening.Private[*storage.Tx]().Peek(s.tx, oid)
+	return s.peekAt(s.tx, oid)
 }
 
 // dangling converts the error for the target of a reference, so that damage does not pass for a missing key.

@@ -39,7 +39,7 @@ type Tx struct {
 	misguessed bool // the vote has failed on a guessed object
 
 	attached attachment      // nil unless a layer above has set one
-	sharing  context.Context // for Peek; nil until it is needed
+	sharing  context.Context // for peek; nil until it is needed
 	ended    TxnStateError   // the final err, which is a field to save View an allocation
 }
 

@@ -20,9 +20,9 @@ type attachment interface {
 // Attached returns the attachment of tx, and the error with which tx has failed or ended. With write, it fails a view as
 // [Tx.Put] does. The first call creates the attachment, from the value that all transactions of the storage share.
 // There is one slot for each, so all callers use the same T and S; see [txlink.Shared].
-func (privateAPI) Attached[T attachment, S any](tx *Tx, write bool, create func(*Tx, *S) T) (T, error) {
+func (privateAPI) Attached[T attachment, S any](tx *Tx, write bool, create func(*Tx, *S, peekFunc) T) (T, error) {
 	if tx.attached == nil {
-		tx.attached = create(tx, txlink.Shared[S](tx.link))
+		tx.attached = create(tx, txlink.Shared[S](tx.link), (*Tx).peek)
 	}
 	if write {
 		tx.writable()
@@ -30,8 +30,10 @@ func (privateAPI) Attached[T attachment, S any](tx *Tx, write bool, create func(
 	return tx.attached.(T), tx.err
 }
 
-// Peek is like [Tx.Get], but does not copy. The caller may retain the data, and must not modify it.
-func (privateAPI) Peek(tx *Tx, oid OID) ([]byte, error) {
+// peekFunc is like [Tx.Get], but does not copy. Only an attachment gets it. That may retain the data, and must not modify it.
+type peekFunc = func(*Tx, OID) ([]byte, error)
+
+func (tx *Tx) peek(oid OID) ([]byte, error) {
 	if tx.sharing == nil {
 		tx.sharing = tx.ctx
 		if txlink.Copies(tx.link, tx.s) { // otherwise a wrapper or a codec sees the data

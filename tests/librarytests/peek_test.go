@@ -10,14 +10,24 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
+type peekFunc = func(*storage.Tx, storage.OID) ([]byte, error)
+
+// reader is an attachment that only reads.
+type reader struct{ Peek peekFunc }
+
+func (reader) Flush() error { return nil }
+
+func newReader(_ *storage.Tx, _ *struct{}, peek peekFunc) reader { return reader{peek} }
+
 func TestPeekSharesCachedRecordsButNeverWithGet(t *testing.T) {
 	t.Parallel()
-	dir, api := t.TempDir(), opening.Private[*storage.Tx]()
+	dir := t.TempDir()
 	m := mirrorOf(t, fileBackend(dir, "a"), fileBackend(dir, "b"))
 	for _, letter := range []string{"a", "b"} {
 		want := strings.Repeat(letter, 5000)
 		storagetest.Commit(t, m, objects{1: want})
 		testutil.Must(t, storage.View(t.Context(), m, func(tx *storage.Tx) error {
+			api := must(opening.Private[*storage.Tx]().Attached(tx, false, newReader))(t)
 			must(api.Peek(tx, 1))(t) // fills the cache
 			first := must(api.Peek(tx, 1))(t)
 			clear(must(tx.Get(1))(t))

@@ -543,7 +543,9 @@ func TestAttachmentIsSharedAndFlushedBeforeTheCommit(t *testing.T) {
 	s, api := memstorage.New("db"), opening.Private[*storage.Tx]()
 	add := func(tx *storage.Tx) error {
 		for _, part := range []string{"a", "b"} {
-			put, _ := api.Attached(tx, false, func(tx *storage.Tx, _ *struct{}) *deferredPut { return &deferredPut{tx: tx} })
+			put, _ := api.Attached(tx, false, func(tx *storage.Tx, _ *struct{}, _ peekFunc) *deferredPut {
+				return &deferredPut{tx: tx}
+			})
 			put.data += part
 		}
 		return nil
