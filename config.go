@@ -11,10 +11,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 )
+
+// serverArgs holds what only the zeoraid server sets.
+type serverArgs = opening.Hidden[opening.Start]
 
 // Config configures a mirror. Backends is required, as is one of StateDir and Membership.
 // The zero value of every other field selects its default.
@@ -132,9 +136,9 @@ type Config struct {
 	// used only if no other has more. The last element of a path is created if it is
 	// missing.
 	TempDirs []string
-	disks    *tempdir.Disks  // free space of TempDirs
-	tempDirs func() []string // replaces TempDirs, unless it is nil
-	named    bool            // Name was given
+	disks    *tempdir.Disks // free space of TempDirs
+	named    bool           // Name was given
+	serverArgs
 
 	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
 	// always use package time.

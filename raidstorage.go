@@ -66,8 +66,7 @@ type Mirror struct {
 	// The locks of levels 2 to 4 guard memory only. They are never held during a call to a backend,
 	// the membership store, a logger or a subscriber.
 
-	healthLink  // for package zeoserver
-	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
+	healthLink // for package zeoserver
 	siblingsLink
 	nativeLink //lint:ignore U1000 View, Transact and an outer mirror find it by its methods
 
@@ -172,22 +171,6 @@ var (
 // The error is an [*InvalidError], a [*StartError], a [*DivergedError], or an error from the
 // [Register].
 func Open(ctx context.Context, cfg Config) (*Mirror, error) {
-	return openMirror(ctx, cfg, opening.Start{})
-}
-
-// privateAPI is the result of opening.Private[*Mirror].
-type privateAPI struct{}
-
-type privateLink = opening.Link[privateAPI]
-
-// Open is [Open] with the server's arguments.
-func (privateAPI) Open(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
-	cfg.tempDirs = start.TempDirs
-	ctx = openargs.With(ctx, func(a *openargs.Args) { a.BelowCodec = true }) // the server has none, but its clients may
-	return openMirror(ctx, cfg, start)
-}
-
-func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -197,6 +180,7 @@ func openMirror(ctx context.Context, cfg Config, start opening.Start) (*Mirror, 
 		return nil, err
 	}
 	m.initAllocation()
+	start := opening.Args(&cfg)
 	st := &startup{m: m, decided: start.Decided, origin: start.Origins[cfg.Name], waitLog: cmp.Or(cfg.Logger, slog.Default())}
 	if err := st.run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())

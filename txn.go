@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/call/argcheck"
 	"github.com/zeoraid/raidstorage/internal/call/deadline"
@@ -419,8 +420,8 @@ func (l *opLog) release() {
 func (c *Config) tempFile() (*tempdir.File, error) {
 	const pattern = "raidstorage-*"
 	dirs := c.TempDirs
-	if c.tempDirs != nil {
-		dirs = c.tempDirs()
+	if current := opening.Args(c).TempDirs; current != nil {
+		dirs = current()
 	}
 	f, err := c.disks.Create(dirs, pattern)
 	if f == nil {

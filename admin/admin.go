@@ -17,10 +17,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/progress"
-	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/process/adminctl"
 	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
-	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -62,15 +61,6 @@ type Config struct {
 	// FetchStatus returns [Server.StatusJSON] of another host. A standby uses it when the leader's admin API
 	// is local to that machine. If it is nil, such a standby reports only which host is the leader.
 	FetchStatus func(ctx context.Context, host string) ([]byte, error)
-	// DialLeader returns an authenticated connection to [Server.ServeForwarded] on leader, for a standby's
-	// requests. If it is nil or returns [errors.ErrUnsupported], they go to the leader's admin address in
-	// plain HTTP, with their token.
-	DialLeader func(ctx context.Context, leader cluster.Leader) (net.Conn, error)
-	// Startup lists the long tasks of a start; only the zeoraid server needs it. A cluster's host shows them
-	// while it takes over. Without Cluster, the Server reports that the process is starting.
-	Startup *progress.Board
-	// Identity answers GET /identity; only the zeoraid server needs it.
-	Identity func() serverid.Identity
 	// Token, if not empty, is the bearer token that every POST must send in the Authorization header.
 	// So must a GET whose response can contain personal data.
 	Token string
@@ -93,7 +83,12 @@ type Config struct {
 	MaxConnections int
 	// Clock returns the current time. The default is [time.Now].
 	Clock func() time.Time
+
+	serverArgs
 }
+
+// serverArgs holds what only the zeoraid server sets.
+type serverArgs = opening.Hidden[adminctl.Process]
 
 // Limits of requests.
 const (

@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/setup/diagnosis"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -105,7 +106,9 @@ func newHosts(t *testing.T) *hosts {
 func (h *hosts) server(name string, mirrors map[string]*raidstorage.Mirror) *admin.Server {
 	h.t.Helper()
 	dial := func(_ context.Context, leader cluster.Leader) (net.Conn, error) { return h.dialLeader(name, leader) }
-	s, err := admin.New(admin.Config{Mirrors: mirrors, Cluster: h.members[name], Host: name, Hosts: []string{"one", "two", "three"}, DialLeader: dial})
+	cfg := admin.Config{Mirrors: mirrors, Cluster: h.members[name], Host: name, Hosts: []string{"one", "two", "three"}}
+	opening.Args(&cfg).DialLeader = dial
+	s, err := admin.New(cfg)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -301,10 +304,9 @@ func TestTokenIsNeverSentToTheAdminAddressOfTheLeader(t *testing.T) {
 	defer plain.Close()
 	leader := cluster.Leader{Host: cluster.Host{Name: "one", Admin: plain.Listener.Addr().String()}}
 	const token = "0123456789abcdef"
-	s, err := admin.New(admin.Config{
-		Cluster: &fakeHost{status: cluster.Status{Role: cluster.StandsBy, Leader: leader}}, Host: "two", Token: token,
-		DialLeader: func(context.Context, cluster.Leader) (net.Conn, error) { return nil, errors.ErrUnsupported },
-	})
+	cfg := admin.Config{Cluster: &fakeHost{status: cluster.Status{Role: cluster.StandsBy, Leader: leader}}, Host: "two", Token: token}
+	opening.Args(&cfg).DialLeader = func(context.Context, cluster.Leader) (net.Conn, error) { return nil, errors.ErrUnsupported }
+	s, err := admin.New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 )
 
@@ -18,22 +19,22 @@ const hintOtherSite = "nothing was changed; give each site its own address in <a
 func (s *Server) withIdentity(next http.Handler) http.Handler {
 	var stamper serverid.Stamper
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet || r.URL.Path != identityPath || s.cfg.Identity == nil {
+		if r.Method != http.MethodGet || r.URL.Path != identityPath || opening.Args(&s.cfg).Identity == nil {
 			next.ServeHTTP(w, r)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		writeJSON(w, stamper.Stamp(r.Context(), s.cfg.Identity()))
+		writeJSON(w, stamper.Stamp(r.Context(), opening.Args(&s.cfg).Identity()))
 	})
 }
 
-// checkServer enforces [Client.Expect]. It sends no token.
+// checkServer enforces [expectedServer]. It sends no token.
 func (c Client) checkServer(ctx context.Context) error {
-	file := c.Expect
+	file := *opening.Args(&c)
 	if file == nil {
 		return nil
 	}
-	c.Expect, c.Token = nil, ""
+	c.expectedServer, c.Token = expectedServer{}, ""
 	var server serverid.Identity
 	err := c.roundTrip(ctx, http.MethodGet, identityPath, nil, func(r *http.Response, _ func()) error {
 		if r.StatusCode == http.StatusOK {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
@@ -194,7 +195,9 @@ func (v visit) recoversFromStart() {
 		s.cfg = cfg
 		s.serve(strings.TrimPrefix(s.address, "http://"))
 	}
-	restart(admin.Config{Token: serving.Token, TLS: serving.TLS, Startup: new(progress.Board)})
+	starting := admin.Config{Token: serving.Token, TLS: serving.TLS}
+	opening.Args(&starting).Startup = new(progress.Board)
+	restart(starting)
 	v.open(v.page + "?view=transactions")
 	v.awaitText(".answer.bad", "The server is starting")
 	restart(serving)

@@ -22,6 +22,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 )
 
@@ -74,7 +75,7 @@ func (peerListener) Close() error     { return nil }
 
 func challengeBinding(challenge []byte) string { return "challenge " + hex.EncodeToString(challenge) }
 
-// ServeForwarded serves a connection that [Config.DialLeader] has opened on the named host, until the
+// ServeForwarded serves a connection that a standby has opened on the named host, until the
 // connection ends. The caller must have authenticated that host, because the Server believes what it states
 // about the origin of a request. The token is still required.
 func (s *Server) ServeForwarded(conn net.Conn, host string) {
@@ -120,12 +121,12 @@ func asReceived(r *http.Request) *http.Request {
 // [errors.ErrUnsupported] if r cannot go that way.
 func (s *Server) dialLeader(r *http.Request, leader cluster.Leader) (net.Conn, string, error) {
 	// An open port on this host must not expose a leader that admits only its own machine.
-	if s.cfg.DialLeader == nil || leader.Admin == "" && !isRestricted(r) && !s.authenticated(r) {
+	if opening.Args(&s.cfg).DialLeader == nil || leader.Admin == "" && !isRestricted(r) && !s.authenticated(r) {
 		return nil, "", errors.ErrUnsupported
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), peerDialTimeout)
 	defer cancel()
-	conn, err := s.cfg.DialLeader(ctx, leader)
+	conn, err := opening.Args(&s.cfg).DialLeader(ctx, leader)
 	if err != nil {
 		return nil, "", err
 	}

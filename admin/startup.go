@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,17 +24,19 @@ type StartupTask struct {
 func (t StartupTask) String() string { return present.Task(t.Title, t.Done, time.Duration(t.Left)) }
 
 func (s *Server) startupTasks() (tasks []StartupTask) {
-	if s.cfg.Startup == nil {
+	if opening.Args(&s.cfg).Startup == nil {
 		return nil
 	}
-	for _, e := range s.cfg.Startup.Estimates() {
+	for _, e := range opening.Args(&s.cfg).Startup.Estimates() {
 		tasks = append(tasks, StartupTask{oneLine(e.Title), e.Since.UTC(), e.Done, storage.Duration(e.Left)})
 	}
 	return tasks
 }
 
 // isStarting reports whether s stands in for the Server of a standalone process that is not serving yet.
-func (s *Server) isStarting() bool { return s.cfg.Startup != nil && s.cfg.Cluster == nil }
+func (s *Server) isStarting() bool {
+	return opening.Args(&s.cfg).Startup != nil && s.cfg.Cluster == nil
+}
 
 // whileStarting lets own serve the page and the liveness probe. Everything else fails, as it would
 // without a listener, so that no script takes a status without mirrors for the end of the start.

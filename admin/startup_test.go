@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 )
@@ -14,7 +15,9 @@ func TestATakeoverShowsItsProgress(t *testing.T) {
 	t.Parallel()
 	var board progress.Board
 	progress.Start(progress.WithBoard(t.Context(), &board), "indexing Data.fs").Report(0.4)
-	s, err := admin.New(admin.Config{Cluster: &fakeHost{status: cluster.Status{Role: cluster.TakingOver}}, Host: "one", Startup: &board})
+	cfg := admin.Config{Cluster: &fakeHost{status: cluster.Status{Role: cluster.TakingOver}}, Host: "one"}
+	opening.Args(&cfg).Startup = &board
+	s, err := admin.New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

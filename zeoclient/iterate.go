@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -219,7 +220,7 @@ func (s *Storage) iterateInParts(ctx context.Context, c *conn, from, through sto
 // iterate runs one pair of iterators. After an error, next is the first tid that was not yielded.
 func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {
 	it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
-	it.mayDiscard = s.opts.as.ReloadsLarge && loadhint.IgnoresBlobs(ctx)
+	it.mayDiscard = opening.Args(&s.opts).ReloadsLarge && loadhint.IgnoresBlobs(ctx)
 	if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
 		it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
 	}

@@ -32,7 +32,8 @@ func TestLargeRecordsAfterSmallOnesDoNotAccumulate(t *testing.T) {
 		return int64(stats.HeapAlloc)
 	}
 	ctx, opts := loadhint.IgnoreBlobs(t.Context()), startZeoserver(t, false)
-	s, err := opening.Private[*zeoclient.Storage]().Open(t.Context(), opts, opening.Client{ReloadsLarge: true})
+	opening.Args(&opts).ReloadsLarge = true
+	s, err := zeoclient.Open(t.Context(), opts)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,6 +17,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+// serverArgs holds what only zeoraid sets.
+type serverArgs = opening.Hidden[opening.Client]
+
 // Options selects the storage that [Open] connects to and configures the
 // client. A zero field selects its default.
 type Options struct {
@@ -88,7 +91,7 @@ type Options struct {
 	// Logger records connects and disconnects. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	as               opening.Client   // see private.go
+	serverArgs
 	tap              gatewayproto.Tap // see gateway.go
 	writableRetry    time.Duration    // how often a read-only fallback looks for a writable server
 	closeTimeout     time.Duration    // how long the server may take to close its side

@@ -21,14 +21,14 @@ func (s *Storage) Python2() bool { return s.capabilities().asPython2 }
 // The handshake does not show a server's Python version, so a Python 2 database takes a second attempt.
 // The server logs the first as "client refused".
 func (o *Options) connect(ctx context.Context, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
-	c, err := o.connectAs(ctx, o.as.Python == opening.Python2, address, readOnly, events, adopt)
+	c, err := o.connectAs(ctx, opening.Args(o).Python == opening.Python2, address, readOnly, events, adopt)
 	if !o.adaptsPython() {
 		return c, err
 	}
 	refusal, refused := errors.AsType[*ServerError](err)
 	switch {
 	case refused && zeowire.RefusesPython3(refusal.State):
-	case o.as.Python == opening.PreferPython3:
+	case opening.Args(o).Python == opening.PreferPython3:
 		return c, err
 	case err == nil && c.info.holdsPython2: // the server admits both versions
 		c.close(errors.New("replaced by a connection as Python 2"))
@@ -40,7 +40,7 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 }
 
 func (o *Options) adaptsPython() bool {
-	return o.as.Python == opening.AnyPython || o.as.Python == opening.PreferPython3
+	return opening.Args(o).Python == opening.AnyPython || opening.Args(o).Python == opening.PreferPython3
 }
 
 // checkPython returns an error if the server's first message comes from another Python than the client's.

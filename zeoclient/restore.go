@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -34,7 +35,7 @@ const maxSerialQueries = 4096
 // calls in order, so the queries need not wait for the previous finish.
 // As a side effect, an undo leaves two equal records of each object on the replica.
 func (t *txn) findReplaced(ctx context.Context) error {
-	if !t.s.opts.as.Replica || !t.c.info.python {
+	if !opening.Args(&t.s.opts).Replica || !t.c.info.python {
 		return nil
 	}
 	var restored []*op

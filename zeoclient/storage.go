@@ -26,8 +26,7 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
-	nativeLink  //lint:ignore U1000 it has queues for Transact, and no pack stamp: the server packs without notice
-	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
+	nativeLink //lint:ignore U1000 it has queues for Transact, and no pack stamp: the server packs without notice
 
 	opts       Options
 	cache      *cache     // nil if disabled

@@ -10,6 +10,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -115,7 +116,12 @@ type Config struct {
 	// Clock returns the current time for the status, the log, the invalidation
 	// age and the check of pack times. The default is [time.Now].
 	Clock func() time.Time
+
+	serverArgs
 }
+
+// serverArgs holds what only the zeoraid server sets.
+type serverArgs = opening.Hidden[opening.Server]
 
 const (
 	defaultQueueSize        = 100

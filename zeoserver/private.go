@@ -12,11 +12,6 @@ type privateAPI struct{}
 
 type privateLink = opening.Link[privateAPI]
 
-// New is [New] with a function that replaces [Config.TempDirs], unless it is nil. It is called for each temporary file.
-func (privateAPI) New(cfg Config, tempDirs func(storage string) []string) (*Server, error) {
-	return newWithTempDirs(cfg, tempDirs)
-}
-
 // Add serves one more storage. Like Remove, it must not run concurrently with Suspend, Resume, Shutdown or Close.
 func (privateAPI) Add(s *Server, name string, store storage.Storage) error { return s.add(name, store) }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pool"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/zeo/netio"
@@ -57,9 +58,7 @@ type Server struct {
 // The server accepts no connections until [Server.Serve] is called, and must be
 // closed even if it never serves. New returns the errors of [Config.Validate]
 // or an error from a storage.
-func New(cfg Config) (*Server, error) { return newWithTempDirs(cfg, nil) }
-
-func newWithTempDirs(cfg Config, tempDirs func(storage string) []string) (*Server, error) {
+func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -67,8 +66,8 @@ func newWithTempDirs(cfg Config, tempDirs func(storage string) []string) (*Serve
 		cfg: cfg.withDefaults(), methods: methodTable(),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
-	s.tempDirs = tempDirs
-	if tempDirs == nil {
+	s.tempDirs = opening.Args(&cfg).TempDirs
+	if s.tempDirs == nil {
 		s.tempDirs = func(storage string) []string { return s.cfg.TempDirs[storage] }
 	}
 	s.start = s.cfg.Clock()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -72,14 +73,15 @@ func (f *adminFlags) client() admin.Client {
 		address = adminDisabled // reportUnknown explains it
 	}
 	// A file's token must not go to $HTTP_PROXY, or follow a redirect.
-	return admin.Client{
+	client := admin.Client{
 		URL:      address,
 		Patience: f.timeout,
 		Token:    cmp.Or(f.token, s.token),
 		TLS:      secure,
 		Direct:   s.token != "",
-		Expect:   s.expect,
 	}
+	*opening.Args(&client) = s.expect
+	return client
 }
 
 // tls returns the HTTPS settings from the flags and the configuration file, or nil if there are none.

@@ -62,7 +62,7 @@ func (e env) proxy(ctx context.Context, args []string) int {
 		return usageError(set, "%v", err)
 	}
 	log := config.Log{Level: f.logLevel, Files: []config.LogFile{{Path: "STDERR", Level: f.logLevel, JSON: f.logJSON}}}
-	logger, output, err := running.OpenLog(log, e.stdout, e.stderr)
+	logger, output, err := running.OpenLog(log, nil, e.stdout, e.stderr)
 	if err != nil {
 		printLine(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings

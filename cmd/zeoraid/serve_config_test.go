@@ -38,7 +38,7 @@ func TestLogLevelFlagAppliesWithAConfigurationFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		logger, output, err := running.OpenLog(cfg.Log, io.Discard, io.Discard)
+		logger, output, err := running.OpenLog(cfg.Log, nil, io.Discard, io.Discard)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -6,14 +6,6 @@ import (
 	"testing"
 )
 
-// serverWiring returns the fields through which the zeoraid server connects its parts. Other programs leave them zero.
-func serverWiring() []string {
-	return []string{
-		"admin.Client.Expect", "admin.Config.DialLeader", "admin.Config.Identity", "admin.Config.Startup",
-		"config.Backup.FileProcess", "config.Cluster.Agreed", "config.Log.FileProcess",
-	}
-}
-
 // A program must be able to declare a variable for each public field, and to pass its value to a function of its own.
 func TestUsersCanNameTheTypeOfEachPublicField(t *testing.T) {
 	t.Parallel()
@@ -38,7 +30,7 @@ func TestUsersCanNameTheTypeOfEachPublicField(t *testing.T) {
 		for _, f := range publicFields(o.Type(), nil) {
 			field := short(o.Pkg()) + "." + o.Name() + "." + f.Name()
 			for _, used := range namedTypes(f.Type()) {
-				if inModule(used.Pkg()) && !nameable[fullName(used)] && !slices.Contains(serverWiring(), field) {
+				if inModule(used.Pkg()) && !nameable[fullName(used)] {
 					t.Errorf("%s has the type %s, for which no public package has a name", field, word(used.Type()))
 				}
 			}

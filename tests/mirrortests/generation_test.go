@@ -100,7 +100,9 @@ func TestGenerationChangesOnlyWhenDataMayHave(t *testing.T) {
 		var last generations.Generation
 		start := func(what string, how opening.Start, newID, newBlobs bool) {
 			t.Helper()
-			m, err := opening.Private[*raidstorage.Mirror]().Open(t.Context(), d.cfg, how)
+			cfg := d.cfg
+			*opening.Args(&cfg) = how
+			m, err := raidstorage.Open(t.Context(), cfg)
 			wantSame(t, what, err, nil)
 			d.m = m
 			defer d.stop()

@@ -15,7 +15,8 @@ func startDecided(t *testing.T, w *world) *raidstorage.Mirror {
 	t.Helper()
 	cfg := w.Config
 	cfg.Force = []string{"b1"}
-	m, err := opening.Private[*raidstorage.Mirror]().Open(t.Context(), cfg, opening.Start{Decided: true})
+	opening.Args(&cfg).Decided = true
+	m, err := raidstorage.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,11 +11,6 @@ import (
 // internal package instead.
 func privateMethods() map[string]string {
 	return map[string]string{
-		// Variants of released functions, which have no parameter for what the server passes.
-		"raidstorage.Open": "the choice of a restore, and the current temporary directories",
-		"zeoclient.Open":   "the role of the client",
-		"zeoserver.New":    "the current temporary directories",
-
 		// Changes while the server runs.
 		"admin.Control":    "mirrors that are closed, opened or removed, and who may call",
 		"zeoserver.Add":    "one more storage is served",
@@ -30,7 +25,6 @@ func privateMethods() map[string]string {
 		// Layers above a storage.
 		"storage.Attached":    "the state of package kv in a transaction",
 		"storage.CheckMarked": "the test of Follow for damaged transactions, for other readers of the log",
-		"storage.Peek":        "a load without a copy",
 
 		// Reading for zeoraid show and for restores.
 		"filestorage.OpenBlobFiles": "the blobs of a backend whose log is lost",

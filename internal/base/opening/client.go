@@ -1,7 +1,6 @@
 package opening
 
-// Client holds the arguments of a ZEO client that only this module can pass. See private.go in package
-// zeoclient.
+// Client is the [Hidden] part of the options of a ZEO client.
 type Client struct {
 	Python Python
 	// Replica makes Python's server invalidate its other clients' caches for restored records. That

@@ -8,15 +8,15 @@ package opening
 //
 //	type privateAPI struct{}
 //
-//	func (privateAPI) Open(…) (*Mirror, error)
+//	func (privateAPI) Remove(s *Server, name string)
 //
 //	type privateLink = opening.Link[privateAPI] // the alias keeps the field unexported
 //
-//	type Mirror struct{ privateLink }
+//	type Server struct{ privateLink }
 //
 // A caller cannot name privateAPI, but [Private] infers it from the main type, with full type checking:
 //
-//	opening.Private[*raidstorage.Mirror]().Open(…)
+//	opening.Private[*zeoserver.Server]().Remove(s, name)
 //
 // Other modules cannot import this package. A Link has no size, and no state. tests/rules lists the permitted methods.
 type Link[API any] struct{}

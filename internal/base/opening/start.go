@@ -1,7 +1,6 @@
 package opening
 
-// Start holds the arguments of a mirror's start that only the zeoraid server can pass. The released
-// functions have no parameter for it, so the server calls their variants in [Private].
+// Start is the [Hidden] part of a mirror's configuration, which only the zeoraid server sets.
 type Start struct {
 	// Decided means that Force comes from the stored decision of a restore, and not from the flag -force.
 	// Such a Force always applies, is not recorded as a use of the flag, and lowers the default quorums

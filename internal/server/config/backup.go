@@ -30,10 +30,15 @@ type Backup struct {
 	// RestoreIfMissing makes "zeoraid serve" restore the mirror from this backup if it has lost everything.
 	// running.Open restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
 	RestoreIfMissing bool
-	// FileProcess is set only by "zeoraid serve", which accesses a directory archive, the key and the
-	// credentials through a child process.
-	FileProcess *fileproc.Process `json:"-"`
+
+	files *fileproc.Process // see UseFileProcess
 }
+
+// UseFileProcess makes the backup access a directory archive, the key and the credentials through a child process.
+func UseFileProcess(v *Backup, files *fileproc.Process) { v.files = files }
+
+// FileProcess returns the argument of [UseFileProcess], or nil.
+func FileProcess(v Backup) *fileproc.Process { return v.files }
 
 // Backups returns the backups of all mirrors.
 func (c *Config) Backups() (all []Backup) {
@@ -63,7 +68,7 @@ func (m *Mirror) Dirs() []string {
 
 // Store returns the store of the archive, without accessing it.
 func (v Backup) Store() (archive.Store, error) {
-	return archiveurl.Open(v.URL, archiveurl.Options{S3: v.S3, Files: v.FileProcess})
+	return archiveurl.Open(v.URL, archiveurl.Options{S3: v.S3, Files: v.files})
 }
 
 // Options returns the options for opening the archive. It reads the key file.
@@ -74,7 +79,7 @@ func (v Backup) Options() (archive.Options, error) {
 	}
 	const maxKey = 1 << 16
 	var err error
-	opts.Key, err = v.FileProcess.ReadFile(v.KeyFile, maxKey)
+	opts.Key, err = v.files.ReadFile(v.KeyFile, maxKey)
 	switch {
 	case err != nil:
 		return opts, fmt.Errorf("read key file: %w", err)

@@ -49,9 +49,12 @@ type Cluster struct {
 	ListenAddress *Address
 	// Self is the name of this host, or empty if it is unknown.
 	Self string
-	// Agreed is set by [Config.Following].
-	Agreed *cluster.Agreed
+
+	agreed *cluster.Agreed
 }
+
+// Agreed returns the configuration that [Config.Following] has applied to c, or nil.
+func Agreed(c *Cluster) *cluster.Agreed { return c.agreed }
 
 // Embedded reports whether each host runs an etcd member, on the two ports after its cluster port. Only
 // "zeoraid serve" can start such members.

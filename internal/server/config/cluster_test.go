@@ -55,7 +55,7 @@ func TestClusterSectionIsParsed(t *testing.T) {
 			{Name: "two", Address: config.Address{Host: "two.example", Port: 8200}, ZEO: &config.Address{Host: "zeo.example", Port: 8100}},
 		},
 	}
-	if diff := cmp.Diff(want, c.Cluster); diff != "" {
+	if diff := cmp.Diff(want, c.Cluster, cmp.AllowUnexported(config.Cluster{})); diff != "" {
 		t.Errorf("the cluster (-want +got):\n%s", diff)
 	}
 	// Only this host's disks are checked.

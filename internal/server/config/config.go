@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -158,8 +157,6 @@ type Log struct {
 	Files []LogFile
 	// Syslogs lists syslog destinations, which are used in addition to any Files.
 	Syslogs []SyslogTarget
-	// FileProcess is set only by "zeoraid serve", which accesses the files through a child process.
-	FileProcess *fileproc.Process `json:"-"`
 }
 
 // LogFile is one <logfile> of the <eventlog>.

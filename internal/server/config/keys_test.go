@@ -269,7 +269,7 @@ MORE
 	const cluster = "</raidstorage>\n<cluster>\netcd http://127.0.0.1:2379\n<host one>\naddress 127.0.0.1:8200\n</host>\n</cluster>"
 	const nested = "<raidstorage d>\n<mappingstorage e/>\n</raidstorage>\n</raidstorage>\n<filestorage f>\npath $CONFIG_DIR/f.fs\n</filestorage>"
 	// These are no settings, are copies of others, or have no meaning for a served storage.
-	exempt := []string{"Config.Path", "Config.Warnings", "Config.SharedAddress", "Config.Cluster.Agreed", ".Pos.", ".Force", ".UseUmask",
+	exempt := []string{"Config.Path", "Config.Warnings", "Config.SharedAddress", ".Pos.", ".Force", ".UseUmask",
 		"Config.Storages.Role", "Config.Storages.Bandwidth", "Members.Kind.PackSchedule", ".CacheLowered"}
 	for _, r := range []*strings.Replacer{
 		strings.NewReplacer("\nON", "", "MORE", nested), strings.NewReplacer("\nON", "\nhost one", "MORE", cluster),

@@ -112,8 +112,8 @@ func decodeLayout(a *cluster.Agreed) (l layout, err error) {
 
 func (c *Config) layout() layout {
 	var agreed layout
-	if c.Cluster.Agreed.InForce() {
-		agreed, _ = decodeLayout(c.Cluster.Agreed) // Following has checked it
+	if c.Cluster.agreed.InForce() {
+		agreed, _ = decodeLayout(c.Cluster.agreed) // Following has checked it
 	}
 	l := layout{Hosts: make(map[string]addressLayout), Mirrors: make(map[string]mirrorLayout)}
 	for _, h := range c.Cluster.Hosts {
@@ -152,7 +152,7 @@ func (m *Mirror) layout() mirrorLayout {
 // a. The result need not list the local host. If a is not in force, these settings stay as they are.
 func (c *Config) Following(a *cluster.Agreed) (*Config, error) {
 	other, section := *c, *c.Cluster
-	other.Cluster, section.Agreed = &section, a
+	other.Cluster, section.agreed = &section, a
 	if !a.InForce() {
 		return &other, nil
 	}
@@ -268,11 +268,11 @@ func (c *Config) Propose(file *Config, inSync func(mirror string) int) (*cluster
 	if err != nil {
 		return nil, err
 	}
-	next, err := file.Following(c.Cluster.Agreed.Next("", data))
+	next, err := file.Following(c.Cluster.agreed.Next("", data))
 	if err != nil {
 		return nil, err
 	}
-	return c.Cluster.Agreed.Next(next.Digest(), data), nil
+	return c.Cluster.agreed.Next(next.Digest(), data), nil
 }
 
 // ChangedMirrors returns the mirrors of c whose backends or quorums differ in file.
@@ -339,7 +339,7 @@ func (m mirrorLayout) matches(record raidstorage.Membership) bool {
 }
 
 // follows reports whether c has the hosts and backends of an agreed configuration.
-func (c *Config) follows() bool { return c.Cluster != nil && c.Cluster.Agreed.InForce() }
+func (c *Config) follows() bool { return c.Cluster != nil && c.Cluster.agreed.InForce() }
 
 // compareHosts lists the changes of hosts, and returns the rest of both <cluster> sections. Without an
 // agreed configuration, hosts cannot change.
@@ -348,7 +348,7 @@ func (d *Difference) compareHosts(old, new *Config) (from, to *Cluster) {
 		return old.Cluster, new.Cluster
 	}
 	rest := func(c Cluster) *Cluster {
-		c.Agreed = nil
+		c.agreed = nil
 		c.Store = nil
 		c.CheckPeer = nil
 		c.Dial = nil

@@ -99,7 +99,10 @@ func TestTheStoredLayoutKeepsItsReleasedBytes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	follower.Cluster.Agreed = nil
+	follower, err = follower.Following(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if again, err := follower.Propose(follower, inSync); err != nil || string(again.Data) != releasedLayout {
 		t.Errorf("after decoding, the layout is %+v, %v", again, err)
 	}

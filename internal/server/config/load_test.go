@@ -17,7 +17,9 @@ import (
 )
 
 // diff compares two values, ignoring source positions.
-func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }
+func diff(got, want any) string {
+	return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{}), cmp.AllowUnexported(config.Backup{}, config.Cluster{}))
+}
 
 func TestConfigurationFromTheTalkLoadsUnchanged(t *testing.T) {
 	t.Parallel()

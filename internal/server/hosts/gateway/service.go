@@ -128,7 +128,8 @@ func (v *service) start(ctx context.Context) (err error) {
 		s.linkMonitor()
 		cfg.Storages[s.name] = s
 	}
-	if v.server, err = opening.Private[*zeoserver.Server]().New(cfg, v.g.cfg.UploadDirs); err != nil {
+	opening.Args(&cfg).TempDirs = v.g.cfg.UploadDirs
+	if v.server, err = zeoserver.New(cfg); err != nil {
 		return err
 	}
 	if v.listeners, err = v.g.cfg.Listen(ctx); err != nil {

@@ -3,9 +3,13 @@ package adminctl
 
 import (
 	"context"
+	"net"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/process/autopack"
+	"github.com/zeoraid/raidstorage/internal/server/setup/serverid"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
@@ -23,4 +27,17 @@ type Control interface {
 	Remove(ctx context.Context, name string) error
 	// SetStateDirs replaces admin.Config.StateDirs.
 	SetStateDirs(dirs map[string]string)
+}
+
+// Process is the hidden part of an admin.Config: what the server process tells about itself. Each field is optional.
+type Process struct {
+	// DialLeader returns an authenticated connection to admin.Server.ServeForwarded on leader, for a standby's
+	// requests. If it is nil or returns [errors.ErrUnsupported], they go to the leader's admin address in
+	// plain HTTP, with their token.
+	DialLeader func(ctx context.Context, leader cluster.Leader) (net.Conn, error)
+	// Startup lists the long tasks of a start. A cluster's host shows them while it takes over.
+	// Without a cluster, the admin server reports that the process is starting.
+	Startup *progress.Board
+	// Identity answers GET /identity.
+	Identity func() serverid.Identity
 }

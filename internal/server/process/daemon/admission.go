@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/setup/diagnosis"
 )
@@ -169,7 +170,7 @@ func (a *admission) checkRunning(running []cluster.Host, replies []reply) object
 	}
 	c := a.h.ownCluster()
 	// The hosts of an agreed configuration may have moved since, while this one has not.
-	listed, joined := hostAddresses(c), c.Agreed.InForce() || answered(func(reply) bool { return true })
+	listed, joined := hostAddresses(c), config.Agreed(c).InForce() || answered(func(reply) bool { return true })
 	for _, v := range running {
 		if startedAt(v) == "" || listed[v.Name] == "" || joined && v.Name != a.h.name {
 			continue

@@ -30,7 +30,7 @@ func (h *host) follow(a *cluster.Agreed) {
 	switch {
 	case a.InForce(): // the previous version may have omitted this host or its backends, with their settings
 		base = h.file
-	case a != nil && base.Cluster.Agreed.InForce(): // dissolved by a forced takeover
+	case a != nil && config.Agreed(base.Cluster).InForce(): // dissolved by a forced takeover
 		h.file = withLayoutOf(h.file, h.exported().all)
 		base = h.file
 	}
@@ -85,7 +85,7 @@ func (h *host) useFile(file *config.Config) {
 }
 
 func (h *host) useFileLocked(file *config.Config) {
-	if cfg, err := file.Following(h.cfg.Load().Cluster.Agreed); err == nil {
+	if cfg, err := file.Following(config.Agreed(h.cfg.Load().Cluster)); err == nil {
 		h.file = file
 		h.cfg.Store(cfg)
 	}
@@ -155,7 +155,7 @@ func (h *host) loadAgreed(ctx context.Context, t *cluster.Tenure) error {
 		return err
 	}
 	h.logger.Warn("forced takeover: replacing the agreed configuration with this host's file", "reason", err)
-	return t.Agree(ctx, cfg.Cluster.Agreed.Next("", nil))
+	return t.Agree(ctx, config.Agreed(cfg.Cluster).Next("", nil))
 }
 
 // A version of the agreed configuration that is only a step of a reload has a goal, which identifies the
@@ -198,7 +198,7 @@ func differingSettings(a, b map[string]string) []string {
 // checkFile compares this host's file with the agreed configuration.
 func (h *host) checkFile() {
 	cfg, differs := h.cfg.Load(), ""
-	if cfg.Cluster.Agreed.InForce() {
+	if config.Agreed(cfg.Cluster).InForce() {
 		file, err := h.Load()
 		if err != nil || file.Cluster == nil {
 			return // it may be half edited, and a reload reports the fault

@@ -69,7 +69,7 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 	if !changedDatabases(have, file).isEmpty() {
 		return c.changeDatabases(ctx, file, dryRun)
 	}
-	agreed, changed := have.Cluster.Agreed.InForce(), differingSettings(have.Shared(), file.Shared())
+	agreed, changed := config.Agreed(have.Cluster).InForce(), differingSettings(have.Shared(), file.Shared())
 	if len(changed) == 0 {
 		if agreed { // also in a dry run, after which the command stops
 			c.runner.SetBaseline(have.Shared())
@@ -99,7 +99,7 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 
 // reload applies file without changing the agreed configuration.
 func (c *changer) reload(ctx context.Context, have, file *config.Config, dryRun bool) ([]string, error) {
-	cfg, err := file.Following(have.Cluster.Agreed)
+	cfg, err := file.Following(config.Agreed(have.Cluster))
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +112,7 @@ func (c *changer) reload(ctx context.Context, have, file *config.Config, dryRun 
 
 // changeAll applies file, with one version of the agreed configuration for each mirror that changes.
 func (c *changer) changeAll(ctx context.Context, have, file *config.Config, dryRun bool) ([]string, error) {
-	rest, err := file.Following(have.Cluster.Agreed)
+	rest, err := file.Following(config.Agreed(have.Cluster))
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +151,7 @@ func (c *changer) step(ctx context.Context, mirror string, file *config.Config, 
 // reverted returns the agreed settings that have changed since this host's file was last up to
 // date, and that file does not have (rule H19).
 func (c *changer) reverted(have, file *config.Config) []string {
-	if storedGoal(have.Cluster.Agreed) == goalOf(file) {
+	if storedGoal(config.Agreed(have.Cluster)) == goalOf(file) {
 		return nil
 	}
 	base, agreed, wanted := c.runner.Baseline(), have.Shared(), file.Shared()
@@ -184,7 +184,7 @@ func (c *changer) checkHosts(have, file *config.Config) error {
 		required := file.Requires(v.Name)
 		switch {
 		case required == nil:
-		case have.Cluster.Agreed.InForce() && slices.Equal(required, have.Requires(v.Name)):
+		case config.Agreed(have.Cluster).InForce() && slices.Equal(required, have.Requires(v.Name)):
 		default:
 			if err := checkHost(file, v.Name, v.Provides); err != nil {
 				return fmt.Errorf("%w; restart it with the new file first", err)
@@ -230,7 +230,7 @@ func (c *changer) inSync(mirror string) func(string) int {
 
 // change puts next into effect, together with the other settings of file.
 func (c *changer) change(ctx context.Context, have, file *config.Config, next *cluster.Agreed, dryRun bool) (d config.Difference, err error) {
-	current := have.Cluster.Agreed
+	current := config.Agreed(have.Cluster)
 	if !current.InForce() {
 		if current, err = have.Propose(have, c.inSync("")); err != nil {
 			return d, err
@@ -277,7 +277,7 @@ func (c *changer) settle(ctx context.Context) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		have := c.cfg.Load()
-		if !have.Cluster.Agreed.InForce() || time.Since(failed) < settleRetry {
+		if !config.Agreed(have.Cluster).InForce() || time.Since(failed) < settleRetry {
 			return
 		}
 		for mirror := range c.opened.Mirrors { // one at a time, like any change
@@ -285,7 +285,7 @@ func (c *changer) settle(ctx context.Context) {
 			if err != nil || next.Config == have.Digest() {
 				continue
 			}
-			if _, err := c.change(ctx, have, have, withGoal(next, storedGoal(have.Cluster.Agreed)), false); err != nil && ctx.Err() == nil {
+			if _, err := c.change(ctx, have, have, withGoal(next, storedGoal(config.Agreed(have.Cluster))), false); err != nil && ctx.Err() == nil {
 				failed = time.Now()
 				c.logger.Warn("cannot raise the write quorum yet", "storage", mirror, "err", err)
 			}

@@ -200,7 +200,7 @@ func (h *host) runHostChecks(ctx context.Context) {
 		if h.member != nil && h.member.Attached() {
 			v.StateFiles = append(v.StateFiles, filepath.Join(dir, "etcd", "identity.json"), filepath.Join(dir, "etcd", "member"))
 		}
-		if cfg := h.cfg.Load(); !cfg.Cluster.Agreed.InForce() { // otherwise checkFile compares them
+		if cfg := h.cfg.Load(); !config.Agreed(cfg.Cluster).InForce() { // otherwise checkFile compares them
 			v.Shared = cfg.Shared()
 		}
 		v.Places = dataPlaces(exported.served) // no reload changes how a host opens its backends

@@ -188,9 +188,7 @@ func (d *daemon) run(parent context.Context) (result error) {
 // openLog opens the configured log. A server with a mirror falls back to standard error, because
 // the log file may be on the disk of a backend that the mirror can start without.
 func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *running.LogOutput, error) {
-	log := o.Started.Log // a copy, because a reload compares the section
-	log.FileProcess = files
-	logger, output, err := running.OpenLog(log, o.Stdout, o.Stderr)
+	logger, output, err := running.OpenLog(o.Started.Log, files, o.Stdout, o.Stderr)
 	mirrored := slices.ContainsFunc(o.Started.Storages, func(s config.Storage) bool {
 		_, ok := s.Kind.(*config.Mirror)
 		return ok
@@ -199,7 +197,7 @@ func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *running.LogOut
 		return logger, output, err
 	}
 	o.printError(err.Error() + "; logging to standard error until the next start")
-	return running.OpenLog(config.Log{Level: o.Started.Log.Level}, o.Stdout, o.Stderr)
+	return running.OpenLog(config.Log{Level: o.Started.Log.Level}, nil, o.Stdout, o.Stderr)
 }
 
 // printError reports a problem of the log itself.

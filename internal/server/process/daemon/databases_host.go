@@ -59,7 +59,7 @@ func fileDigest(cfg *config.Config) string {
 func (c *changer) changeDatabases(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
 	have := c.cfg.Load()
 	file = file.Trusting(noBackends) // -force applies only to a start
-	cfg, err := file.Following(have.Cluster.Agreed)
+	cfg, err := file.Following(config.Agreed(have.Cluster))
 	if err != nil {
 		return nil, err
 	}
@@ -185,7 +185,7 @@ func (h *host) loadDatabases(isLeaders func(*config.Config) bool) (*config.Confi
 	if file.Cluster == nil {
 		return nil, errors.New("its file has no <cluster> section")
 	}
-	cfg, err := file.Following(have.Cluster.Agreed)
+	cfg, err := file.Following(config.Agreed(have.Cluster))
 	if err != nil {
 		return nil, err
 	}

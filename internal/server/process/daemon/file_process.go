@@ -33,7 +33,7 @@ func (o *Options) useFileProcess() *fileproc.Process {
 
 func attachBackups(files *fileproc.Process, cfg *config.Config) {
 	for _, b := range backupSections(cfg) {
-		b.FileProcess = files
+		config.UseFileProcess(b, files)
 	}
 }
 
@@ -54,7 +54,7 @@ func IsolateHungBackups(cfg *config.Config, report func(dir string)) (end func()
 	files := NewProber()
 	for _, b := range backupSections(cfg) {
 		if dir, _ := archiveurl.Dir(b.URL); dir != "" && files.Probe(filepath.Join(dir, "archive.json")) != nil {
-			b.FileProcess = files
+			config.UseFileProcess(b, files)
 			report(dir)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/restoring/examine"
@@ -147,7 +148,7 @@ func (inv *inventory) mayHoldRecorded(ctx context.Context, r *replica) bool {
 
 func (h *host) retireIn(ctx context.Context, t *cluster.Tenure, mirror string) (bool, error) {
 	// The agreed backends would override those of a new database. This comes first, so that a repetition completes it.
-	if next := withoutMirror(h.cfg.Load().Cluster.Agreed, mirror); next != nil {
+	if next := withoutMirror(config.Agreed(h.cfg.Load().Cluster), mirror); next != nil {
 		if err := t.Agree(ctx, next); err != nil {
 			return false, err
 		}

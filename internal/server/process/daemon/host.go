@@ -15,10 +15,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/gateway"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/remote"
+	"github.com/zeoraid/raidstorage/internal/server/process/adminctl"
 	"github.com/zeoraid/raidstorage/internal/server/process/member"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/server/setup/diagnosis"
@@ -214,7 +216,9 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 	if h.token, h.adminTLS, err = h.adminCredentials(); err != nil {
 		return nil, err
 	}
-	h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Started), Startup: &h.startup, Identity: identityOf(h.cfg.Load)})
+	cfg := admin.Config{StateDirs: stateDirs(h.Started)}
+	*opening.Args(&cfg) = adminctl.Process{Startup: &h.startup, Identity: identityOf(h.cfg.Load)}
+	h.api, err = h.newAdmin(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -227,7 +231,8 @@ func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 	c.Host = h.name
 	c.Token = h.token
 	c.Logger = h.logger
-	c.TLS, c.FetchStatus, c.DialLeader = h.adminTLS, h.fetchStatus, h.peers.dialAdmin
+	c.TLS, c.FetchStatus = h.adminTLS, h.fetchStatus
+	opening.Args(&c).DialLeader = h.peers.dialAdmin
 	if len(c.Mirrors) > 0 {
 		c.Notes = h.notes
 	}

@@ -39,7 +39,7 @@ func (h *host) announcement() cluster.Host {
 	cfg := h.cfg.Load()
 	self, _ := h.Started.Cluster.This() // it succeeded at startup
 	me := cfg.Candidate(self)
-	me.Agreed, me.Provides = cfg.Cluster.Agreed, h.exported().served.Requires(h.name)
+	me.Agreed, me.Provides = config.Agreed(cfg.Cluster), h.exported().served.Requires(h.name)
 	me.NeverLeads = me.NeverLeads || h.checkMember(cfg) != nil
 	if outdated := h.outdated.Load(); outdated != nil {
 		me.Outdated = *outdated
@@ -122,7 +122,7 @@ func (h *host) followLeaderConfig() {
 	if err != nil || file.Cluster == nil {
 		return
 	}
-	cfg, err := file.Following(have.Cluster.Agreed)
+	cfg, err := file.Following(config.Agreed(have.Cluster))
 	if err != nil || !sameMirrors(cfg) || eligible && !sameJobs(cfg) || needsRestart(have, cfg) {
 		return
 	}

@@ -58,7 +58,7 @@ func (h *host) memberState(adopts bool) member.Cluster {
 	return member.Cluster{
 		Hosts:       hostAddresses(c),
 		File:        hostAddresses(h.Started.Cluster),
-		Agreed:      c.Agreed.InForce(),
+		Agreed:      config.Agreed(c).InForce(),
 		Adopting:    adopts && !started,
 		Barred:      barred,
 		Addresses:   h.addresses.Table(),

@@ -327,7 +327,7 @@ func (p *peers) takesAdminRequests() bool {
 	return p.admin != nil && (c.TLS != nil || c.SecretFile != "" || p.h.runner.Me().Admin != "")
 }
 
-// dialAdmin implements [admin.Config.DialLeader].
+// dialAdmin implements [adminctl.Process.DialLeader].
 func (p *peers) dialAdmin(ctx context.Context, leader cluster.Leader) (net.Conn, error) {
 	address := hostAddresses(p.h.ownCluster())[leader.Name]
 	if address == "" {

@@ -39,7 +39,8 @@ type service struct {
 func (d *daemon) newService(opened *running.Opened) (*service, error) {
 	settings := d.Started.Server.ZEO()
 	settings.Storages, settings.Logger = opened.Storages, d.logger
-	server, err := opening.Private[*zeoserver.Server]().New(settings, opened.TempDirs)
+	opening.Args(&settings).TempDirs = opened.TempDirs
+	server, err := zeoserver.New(settings)
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
@@ -184,7 +185,8 @@ func (s *standalone) standaloneAdmin(ctx context.Context, open *sharedListener) 
 		return nil, nil, nil
 	}
 	cfg := s.adminConfig(s.apply)
-	cfg.StateDirs, cfg.Identity = s.openStateDirs(), identityOf(s.current.Load)
+	cfg.StateDirs = s.openStateDirs()
+	opening.Args(&cfg).Identity = identityOf(s.current.Load)
 	notes := unmirroredNotes(s.Started)
 	cfg.Notes = func() []string { return notes }
 	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {

@@ -7,7 +7,9 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/adminctl"
 )
 
 // longStart is the time after which a standalone server reports its start on the admin address. After a
@@ -28,8 +30,9 @@ func (d *daemon) serveStartup(ctx context.Context) (stop func() *sharedListener)
 		if err != nil {
 			return
 		}
-		identity := identityOf(func() *config.Config { return d.Started })
-		api, err := admin.New(admin.Config{Identity: identity, Startup: &d.startup, Token: token, TLS: secure, Logger: d.logger})
+		cfg := admin.Config{Token: token, TLS: secure, Logger: d.logger}
+		*opening.Args(&cfg) = adminctl.Process{Identity: identityOf(func() *config.Config { return d.Started }), Startup: &d.startup}
+		api, err := admin.New(cfg)
 		if err != nil {
 			return
 		}

@@ -118,7 +118,7 @@ func (s *ordinarySite) start() {
 	cfg, err := config.Load(s.path("conf"), config.Options{})
 	s.must(err)
 	var logger *slog.Logger
-	logger, s.log, err = running.OpenLog(cfg.Log, io.Discard, io.Discard)
+	logger, s.log, err = running.OpenLog(cfg.Log, nil, io.Discard, io.Discard)
 	s.must(err)
 	opened, err := running.Open(s.t.Context(), cfg, logger)
 	s.must(err)

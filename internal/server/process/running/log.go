@@ -28,8 +28,8 @@ type LogOutput struct {
 
 // OpenLog opens the destinations of the log. stdout and stderr are the writers for the paths STDOUT and
 // STDERR. The caller must close the [LogOutput] when it has finished logging. If the disk of a log file hangs,
-// its messages go to stderr until the file is open.
-func OpenLog(l config.Log, stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) {
+// its messages go to stderr until the file is open. process, unless it is nil, accesses the files.
+func OpenLog(l config.Log, process *fileproc.Process, stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) {
 	files := l.Files
 	if len(files)+len(l.Syslogs) == 0 {
 		files = []config.LogFile{{Path: "STDERR", Level: config.AllLevels}}
@@ -43,7 +43,7 @@ func OpenLog(l config.Log, stdout, stderr io.Writer) (*slog.Logger, *LogOutput, 
 		case f.Path == "STDOUT":
 			w = stdout
 		case !f.Standard():
-			file, err := openRotating(f, l.FileProcess, stderr)
+			file, err := openRotating(f, process, stderr)
 			if err != nil {
 				return nil, nil, errors.Join(err, out.Close())
 			}

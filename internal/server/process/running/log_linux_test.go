@@ -23,7 +23,7 @@ func TestLogFileThatHangsAtTheStartIsUsedOnceItOpens(t *testing.T) {
 		t.Fatal(err)
 	}
 	var stderr testutil.Buffer
-	logger, output, err := running.OpenLog(config.Log{Files: []config.LogFile{{Path: path}}}, &stderr, &stderr)
+	logger, output, err := running.OpenLog(config.Log{Files: []config.LogFile{{Path: path}}}, nil, &stderr, &stderr)
 	if err != nil {
 		t.Fatal(err)
 	}

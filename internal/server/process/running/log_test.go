@@ -35,7 +35,7 @@ func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 	logger, out, err := running.OpenLog(config.Log{Level: slog.LevelInfo, Files: []config.LogFile{
 		{Path: "STDOUT", Level: slog.LevelWarn, JSON: true},
 		{Path: path, Level: slog.LevelDebug},
-	}}, &stdout, &stderr)
+	}}, nil, &stdout, &stderr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 	if stderr.Len() != 0 {
 		t.Errorf("STDERR got %s", stderr.String())
 	}
-	logger, _, err = running.OpenLog(config.Log{}, &stdout, &stderr)
+	logger, _, err = running.OpenLog(config.Log{}, nil, &stdout, &stderr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +64,7 @@ func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 		t.Errorf("STDERR got %s", stderr.String())
 	}
 	bad := config.Log{Files: []config.LogFile{{Path: path}, {Path: filepath.Join(path, "x")}}}
-	if _, _, err := running.OpenLog(bad, &stdout, &stderr); err == nil {
+	if _, _, err := running.OpenLog(bad, nil, &stdout, &stderr); err == nil {
 		t.Error("a log below a file was opened")
 	}
 }
@@ -76,7 +76,7 @@ func TestLogsRotateAndReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 50, OldFiles: 2}}}
-	logger, out, err := running.OpenLog(cfg, nil, nil)
+	logger, out, err := running.OpenLog(cfg, nil, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func TestLogsRotateAndReopen(t *testing.T) {
 // existing logs away. The test is not parallel, because it prevents the process from opening files.
 func TestFailedLogRotationKeepsTheOldLogs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
-	logger, out, err := running.OpenLog(config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}, nil, nil)
+	logger, out, err := running.OpenLog(config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}, nil, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,7 +171,7 @@ func TestTheLogGoesToSyslog(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(testutil.ShortDir(t), "log")
 	c := configtest.Load(t, "<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n<eventlog>\nlevel debug\n<syslog>\naddress "+path+"\nfacility local3\nlevel info\n</syslog>\n</eventlog>\n", nil)
-	logger, out, err := running.OpenLog(c.Log, io.Discard, io.Discard)
+	logger, out, err := running.OpenLog(c.Log, nil, io.Discard, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ func (l *hungLog) Write(p []byte) (int, error) {
 func TestLogThatHangsDelaysOneMessageAndKeepsABoundedBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to := &hungLog{resume: make(chan struct{})}
-		logger, output, err := running.OpenLog(config.Log{}, to, to)
+		logger, output, err := running.OpenLog(config.Log{}, nil, to, to)
 		if err != nil {
 			t.Fatal(err)
 		}

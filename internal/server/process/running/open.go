@@ -351,7 +351,8 @@ func openClient(ctx context.Context, z *config.ZEOClient, opts zeoclient.Options
 			return nil, fmt.Errorf("ssl: %w", err)
 		}
 	}
-	s, err := opening.Private[*zeoclient.Storage]().Open(ctx, opts, as)
+	*opening.Args(&opts) = as
+	s, err := zeoclient.Open(ctx, opts)
 	if _, refused := errors.AsType[*storage.InvalidError](err); refused {
 		return nil, fmt.Errorf("%w; the key storage is %q, but must name a storage section on that server", err, z.Storage)
 	}

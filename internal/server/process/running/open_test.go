@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
@@ -357,4 +358,6 @@ func TestAClientWaitsForItsServer(t *testing.T) {
 }
 
 // diff compares two values, ignoring source positions.
-func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }
+func diff(got, want any) string {
+	return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{}), cmp.AllowUnexported(zeoserver.Config{}, opening.Hidden[opening.Server]{}))
+}

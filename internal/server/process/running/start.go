@@ -210,7 +210,9 @@ func (o *Opened) startAllJobs(c *config.Config, opened []config.Storage, logger 
 func (o *Opened) CurrentStorages() map[string]storage.Storage { return o.current().storages }
 
 func startMirror(ctx context.Context, cfg raidstorage.Config, start opening.Start) (*raidstorage.Mirror, error) {
-	m, err := opening.Private[*raidstorage.Mirror]().Open(ctx, cfg, start)
+	*opening.Args(&cfg) = start
+	encoded := openargs.With(ctx, func(a *openargs.Args) { a.BelowCodec = true }) // the server has no codec, but its clients may
+	m, err := raidstorage.Open(encoded, cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -106,7 +106,7 @@ func BackupLocation(b config.Backup) location.Location {
 		Kind:    location.Archive,
 		Target:  b.URL,
 		Options: location.Options{KeyFile: b.KeyFile, S3: b.S3},
-		Files:   b.FileProcess,
+		Files:   config.FileProcess(b),
 	}
 }
 

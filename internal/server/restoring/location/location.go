@@ -231,7 +231,8 @@ func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, e
 	} else if l.Python3 {
 		as.Python = opening.PreferPython3
 	}
-	s, err := opening.Private[*zeoclient.Storage]().Open(ctx, opts, as)
+	*opening.Args(&opts) = as
+	s, err := zeoclient.Open(ctx, opts)
 	if err != nil {
 		return nil, err
 	}
