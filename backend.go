@@ -383,6 +383,7 @@ func (b *backend) supervise() {
 	m := b.m
 	attempts, relapses := m.newBackoff(), relapses{b: b, backoff: m.newBackoff()}
 	f := &follower{b: b}
+	waited := false // the last pause has run out
 	for m.ctx.Err() == nil && !b.hasLeft() {
 		select {
 		case <-b.kick: // this iteration covers the pending wakeup
@@ -432,12 +433,13 @@ func (b *backend) supervise() {
 			attempts.Reset()
 			continue // the new state needs action too
 		}
-		if err == nil {
+		switch {
+		case err == nil:
 			attempts.Reset()
-		} else {
+		case waited || attempts.Current() == 0: // wakeups, of which each pack causes several, must not lengthen the pause
 			attempts.Next()
 		}
-		b.idle(f, max(attempts.Current(), again), more && err == nil)
+		waited = b.idle(f, max(attempts.Current(), again), more && err == nil)
 	}
 }
 
@@ -491,9 +493,9 @@ func (m *Mirror) Retry(name string) {
 	}
 }
 
-// idle waits for a wakeup, a request or the end of pause. If more is set, it only polls for a
-// request.
-func (b *backend) idle(f *follower, pause time.Duration, more bool) {
+// idle waits for a wakeup, a request or the end of pause, and reports whether pause has run out. If more is set, it
+// only polls for a request.
+func (b *backend) idle(f *follower, pause time.Duration, more bool) (ranOut bool) {
 	serve := func(r *recoverRequest) {
 		err := b.serve(r, f)
 		if b.snapshot().role.Actual != RoleAsync {
@@ -507,7 +509,7 @@ func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 			serve(r)
 		default:
 		}
-		return
+		return false
 	}
 	var after <-chan time.Time
 	if pause > 0 {
@@ -516,11 +518,13 @@ func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 	select {
 	case <-b.kick:
 	case <-after:
+		return true
 	case r := <-b.requests:
 		serve(r)
 	case <-b.left:
 	case <-b.m.ctx.Done():
 	}
+	return false
 }
 
 // close closes b's storage, if it is open or opening.

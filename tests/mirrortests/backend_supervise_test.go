@@ -4,10 +4,12 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestSingleBackendIsReopenedAfterAFault(t *testing.T) {
@@ -23,6 +25,28 @@ func TestSingleBackendIsReopenedAfterAFault(t *testing.T) {
 		w.WaitState(m, "b1", raidstorage.StateInSync)
 		mirrorfixture.WantData(t, m, 1, "x")
 		w.MustCommit(m, 1, "y")
+	})
+}
+
+func TestPacksDoNotDelayTheReturnOfABackend(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		w.Config.RetryMin, w.Config.RetryMax = time.Second, time.Minute
+		m := w.Start()
+		w.MustCommit(m, 0, "root")
+		w.SetDown(true, "b2")
+		w.Backend("b2").CutOff()
+		for range 4 {
+			last := w.MustCommit(m, 0, "root")
+			testutil.Must(t, m.Pack(t.Context(), raidstorage.PackOptions{Through: last}))
+			synctest.Wait()
+		}
+		w.SetDown(false, "b2")
+		back := time.Now()
+		w.WaitState(m, "b2", raidstorage.StateInSync)
+		if took := time.Since(back); took > 2*time.Second {
+			t.Errorf("the backend was down for a moment, and took %v to return", took)
+		}
 	})
 }
 
