@@ -32,8 +32,10 @@ def main(events, passed, causes):
             package = event.get("Package") or event.get("ImportPath", "?")
             if action in ("output", "build-output"):
                 output[package, test].append(event["Output"])
-                if event.get("OutputType", "").startswith("error") or CRASH.match(event["Output"]):
-                    errors[package, test].append(event["Output"][:600].rstrip())
+                if event.get("OutputType") == "error" or CRASH.match(event["Output"]):
+                    errors[package, test].append([event["Output"]])
+                elif event.get("OutputType") == "error-continue" and errors[package, test]:
+                    errors[package, test][-1].append(event["Output"])
             elif action in ("run", "cont"):
                 running.add((package, test))
             elif action == "pause":
@@ -62,10 +64,10 @@ def main(events, passed, causes):
     for package, test, what in bad:
         print("\n*** %s %s %s" % (package, test or "", what))
         print("".join(output[package, test]))
-        messages = errors[package, test][:8]
-        if messages:
+        messages = ["".join(lines[:4])[:2000].rstrip() for lines in errors[package, test][:3]]
+        if messages or test:
             with open(causes, "a") as f:
-                print("%s %s" % (package, test or ""), *messages, sep="\n", file=f)
+                print("%s %s %s" % (package, test or "", what), *messages, sep="\n", file=f)
     print("%d tests passed, %d problems" % (total, len(bad)))
     return 1 if bad or not total else 0
 
