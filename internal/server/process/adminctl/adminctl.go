@@ -32,8 +32,7 @@ type Control interface {
 // Process is the hidden part of an admin.Config: what the server process tells about itself. Each field is optional.
 type Process struct {
 	// DialLeader returns an authenticated connection to admin.Server.ServeForwarded on leader, for a standby's
-	// requests. If it is nil or returns [errors.ErrUnsupported], they go to the leader's admin address in
-	// plain HTTP, with their token.
+	// requests. If it is nil or returns [errors.ErrUnsupported], they are not forwarded.
 	DialLeader func(ctx context.Context, leader cluster.Leader) (net.Conn, error)
 	// Startup lists the long tasks of a start. A cluster's host shows them while it takes over.
 	// Without a cluster, the admin server reports that the process is starting.

@@ -102,7 +102,7 @@ func (s *service) adminConfig(apply applyFunc) admin.Config {
 	return cfg
 }
 
-// identityOf returns [admin.Config.Identity] for the configuration in effect.
+// identityOf returns [adminctl.Process.Identity] for the configuration in effect.
 func identityOf(current func() *config.Config) func() serverid.Identity {
 	return func() serverid.Identity { return current().Identity() }
 }
