@@ -36,7 +36,7 @@ func TestReadmeCommandsAreRun(t *testing.T) {
 			t.Errorf("the README lists the command %q, and .ci/run has no section of that name", c)
 		}
 	}
-	for _, c := range []string{"go run ./examples/quickstart\n", `go run ./examples/quickstart -db "$work/Data.fs"`, "\ttests ./...\n"} {
+	for _, c := range []string{"go run ./examples/quickstart\n", `go run ./examples/quickstart -db "$work/Data.fs"`, "\ttests -skip \"$(full_only unit)\" ./...\n"} {
 		if !strings.Contains(ci, c) {
 			t.Errorf(".ci/run does not run %q", c)
 		}
