@@ -135,10 +135,10 @@ type Config struct {
 	// when it begins, and falls back to TempDir. A directory with less than 1 GiB free is
 	// used only if no other has more. The last element of a path is created if it is
 	// missing.
-	TempDirs []string
-	disks    *tempdir.Disks // free space of TempDirs
-	named    bool           // Name was given
-	serverArgs
+	TempDirs   []string
+	disks      *tempdir.Disks // free space of TempDirs
+	named      bool           // Name was given
+	serverArgs                //lint:ignore U1000 opening.Args finds it by its method
 
 	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
 	// always use package time.

@@ -84,7 +84,7 @@ type Config struct {
 	// Clock returns the current time. The default is [time.Now].
 	Clock func() time.Time
 
-	serverArgs
+	serverArgs //lint:ignore U1000 opening.Args finds it by its method
 }
 
 // serverArgs holds what only the zeoraid server sets.

@@ -91,7 +91,7 @@ type Options struct {
 	// Logger records connects and disconnects. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	serverArgs
+	serverArgs                        //lint:ignore U1000 opening.Args finds it by its method
 	tap              gatewayproto.Tap // see gateway.go
 	writableRetry    time.Duration    // how often a read-only fallback looks for a writable server
 	closeTimeout     time.Duration    // how long the server may take to close its side

@@ -117,7 +117,7 @@ type Config struct {
 	// age and the check of pack times. The default is [time.Now].
 	Clock func() time.Time
 
-	serverArgs
+	serverArgs //lint:ignore U1000 opening.Args finds it by its method
 }
 
 // serverArgs holds what only the zeoraid server sets.
