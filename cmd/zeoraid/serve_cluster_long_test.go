@@ -104,6 +104,7 @@ func TestStandbyHandsOverTheReferrersOfAnEarlierConversion(t *testing.T) {
 	tid := commitOne(t, address, 77) // only the missing database refers to it
 	pairClient{client(t, address)}.set(t, 0, "later")
 	standby.stop()
+	s.awaitStatus(leader.name, "1 of 2 backends in sync") // otherwise the next check could fail the backend during the pack
 	note := filepath.Join(s.stateDir(standby.name), "referrers.json")
 	text, err := statefile.Encode(json.RawMessage(`{"other":{"held":1}}`))
 	testutil.Must(t, err, os.WriteFile(note, text, 0o600))
