@@ -29,7 +29,7 @@ type Control interface {
 	SetStateDirs(dirs map[string]string)
 }
 
-// Process is the hidden part of an admin.Config: what the server process tells about itself. Each field is optional.
+// Process is the hidden part of an admin.Config, which only the server process sets. Each field is optional.
 type Process struct {
 	// DialLeader returns an authenticated connection to admin.Server.ServeForwarded on leader, for a standby's
 	// requests. If it is nil or returns [errors.ErrUnsupported], they are not forwarded.
