@@ -17,7 +17,7 @@ import (
 func TestImageTakesFewSystemCalls(t *testing.T) {
 	t.Parallel()
 	const backends, blobs = 2, imageBlobs
-	stats := 12 * blobs
+	stats := 10 * blobs
 	if os.Geteuid() == 0 { // root looks up the owner for each file and directory
 		stats += 2 * backends * blobs
 	}
@@ -37,11 +37,11 @@ func TestImageTakesFewSystemCalls(t *testing.T) {
 		most   int
 	}{
 		"fdatasync": {unix.SYS_FDATASYNC, backends},
-		"openat":    {unix.SYS_OPENAT, backends + 6*blobs},
+		"openat":    {unix.SYS_OPENAT, backends + 5*blobs},
 		"stat":      {unix.SYS_NEWFSTATAT, stats},
-		"linkat":    {unix.SYS_LINKAT, 3 * blobs},
+		"linkat":    {unix.SYS_LINKAT, backends*blobs + 1},
 		"renameat":  {unix.SYS_RENAMEAT, 0},
-		"unlinkat":  {unix.SYS_UNLINKAT, 3 * blobs},
+		"unlinkat":  {unix.SYS_UNLINKAT, backends*blobs + 2},
 		"pread64":   {unix.SYS_PREAD64, 4*backends + 3*blobs},
 		"epoll_ctl": {unix.SYS_EPOLL_CTL, 0},
 	} {

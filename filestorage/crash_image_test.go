@@ -130,10 +130,14 @@ func (w *crashWork) servedImages() {
 	w.must(err)
 	defer client.Close()
 
-	contents := bytes.Repeat([]byte("scale"), 1000)
+	original, scale := bytes.Repeat([]byte("image"), 60_000), bytes.Repeat([]byte("scale"), 1000)
 	for image := range storage.OID(8) {
 		_, err := storage.Update(ctx, client, storage.Meta{}, func(txn storage.Txn) (err error) {
 			for blob := range storage.OID(imageBlobs) {
+				contents := scale
+				if blob == 0 {
+					contents = original
+				}
 				r := &readers.Retained{Bytes: io.NewSectionReader(bytes.NewReader(contents), 0, int64(len(contents)))}
 				err = errors.Join(err, storage.StoreBlob(ctx, txn, 1+image*imageBlobs+blob, 0, []byte(blobPickle), r))
 			}

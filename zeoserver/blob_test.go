@@ -104,7 +104,7 @@ func TestBlobWhoseFileFailsToCloseIsNotCommitted(t *testing.T) {
 	c := srv.connect(t)
 	c.tpcBegin(1)
 	c.queue("storeBlobStart")
-	c.queue("storeBlobChunk", data("blob"))
+	c.queue("storeBlobChunk", zeowire.Bytes(spooledBlob("blob")))
 	c.must("ping")
 	if err := zeoserver.CloseUpload(srv.Server); err != nil {
 		t.Fatal(err)
@@ -128,10 +128,10 @@ func TestUploadThatDecaysBeforeItsVoteIsNotServed(t *testing.T) {
 	}
 	c := serve(t, zeoserver.Config{TempDir: temp, Storages: map[string]storage.Storage{"1": file}}).connect(t)
 	c.tpcBegin(1)
-	c.storeBlob(1, 1, 0, "record", []byte("good"))
+	c.storeBlob(1, 1, 0, "record", spooledBlob("good"))
 	c.must("ping")
 	uploads, _ := filepath.Glob(filepath.Join(temp, "*"))
-	if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"), 0o600) != nil {
+	if len(uploads) != 1 || os.WriteFile(uploads[0], spooledBlob("gXod"), 0o600) != nil {
 		t.Fatalf("cannot damage the upload among %q", uploads)
 	}
 	large := bytes.Repeat([]byte("several chunks"), 100_000)
@@ -181,10 +181,10 @@ func TestUploadThatDecaysBeforeItIsCopiedFailsItsVote(t *testing.T) {
 			s, temp := open(t), t.TempDir()
 			c := serve(t, zeoserver.Config{TempDir: temp, Storages: map[string]storage.Storage{"1": s}}).connect(t)
 			c.tpcBegin(1)
-			c.storeBlob(1, 1, 0, "record", []byte("good"))
+			c.storeBlob(1, 1, 0, "record", spooledBlob("good"))
 			c.must("ping")
 			uploads, _ := filepath.Glob(filepath.Join(temp, "*"))
-			if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"), 0o600) != nil {
+			if len(uploads) != 1 || os.WriteFile(uploads[0], spooledBlob("gXod"), 0o600) != nil {
 				t.Fatalf("cannot damage the upload among %q", uploads)
 			}
 			if _, refused := c.call("vote", number(1)); refused == nil {
@@ -193,11 +193,11 @@ func TestUploadThatDecaysBeforeItIsCopiedFailsItsVote(t *testing.T) {
 			c.must("tpc_abort", number(1))
 
 			c.tpcBegin(2)
-			c.storeBlob(2, 1, 0, "record", []byte("good"))
+			c.storeBlob(2, 1, 0, "record", spooledBlob("good"))
 			c.must("vote", number(2))
 			serial, _ := c.must("tpc_finish", number(2)).TID()
-			if got := c.loadBlob(1, serial); string(got) != "good" {
-				t.Errorf("the repeated upload reads %q", got)
+			if got := c.loadBlob(1, serial); !bytes.Equal(got, spooledBlob("good")) {
+				t.Errorf("the repeated upload reads %.20q", got)
 			}
 			if m, ok := s.(*raidstorage.Mirror); ok {
 				for _, b := range m.Status().Backends {
@@ -374,7 +374,7 @@ func TestUploadsUseTheFirstExistingDirectory(t *testing.T) {
 	c := srv.connect(t)
 	c.tpcBegin(1)
 	c.queue("storeBlobStart")
-	c.queue("storeBlobChunk", data("blob"))
+	c.queue("storeBlobChunk", zeowire.Bytes(spooledBlob("blob")))
 	c.must("ping")
 	if files, err := os.ReadDir(inReader); err != nil || len(files) != 1 {
 		t.Errorf("%v %v in the directory that there is", files, err)
@@ -385,8 +385,8 @@ func TestUploadsUseTheFirstExistingDirectory(t *testing.T) {
 	c.queue("storeBlobEnd", oid(1), tid(0), data("record"), number(1))
 	c.must("vote", number(1))
 	serial, _ := c.must("tpc_finish", number(1)).TID()
-	if got := c.loadBlob(1, serial); string(got) != "blob" {
-		t.Errorf("got %q", got)
+	if got := c.loadBlob(1, serial); !bytes.Equal(got, spooledBlob("blob")) {
+		t.Errorf("got %.20q", got)
 	}
 }
 

@@ -83,9 +83,9 @@ type Config struct {
 	// so slowly that its invalidations exceed the limit is disconnected. The
 	// default is 16 MiB.
 	SendBufferBytes int
-	// StageMemoryBytes limits how much of a transaction's data is buffered in
-	// memory until the vote. The rest spills to a temporary file. The default is
-	// 8 MiB.
+	// StageMemoryBytes limits how much of a transaction's records and small blobs
+	// is buffered in memory until the vote. The rest spills to temporary files. The
+	// default is 8 MiB.
 	StageMemoryBytes int64
 	// HandshakeTimeout limits the time from connecting to registering. The
 	// default is 30 s.
@@ -100,7 +100,7 @@ type Config struct {
 	// may exceed the limit, and so may two loaded records of each connection.
 	// The default is 1 GiB.
 	MemoryBytes int64
-	// TempDir holds large transactions and uploaded blobs. The default is
+	// TempDir holds large transactions and large blobs. The default is
 	// [os.TempDir].
 	TempDir string
 	// TempDirs overrides TempDir per storage name. The server uses the first

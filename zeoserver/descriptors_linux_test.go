@@ -87,7 +87,8 @@ func TestClientsLeaveFileDescriptorsForTheStorage(t *testing.T) {
 	early[0].commit(write{1, 0, "still served"})
 	var refused *zeowire.Exception
 	for _, c := range early {
-		_, refused = c.call("storeBlobStart")
+		c.must("storeBlobStart")
+		_, refused = c.call("storeBlobChunk", zeowire.Bytes(spooledBlob("blob")))
 	}
 	if refused == nil || !strings.Contains(refused.Error(), cause) {
 		t.Errorf("the last upload got %v", refused)

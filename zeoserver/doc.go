@@ -78,6 +78,7 @@
 //	read_ahead.go    loads that also return likely next objects
 //	side_channel.go  further connections of a client that only load
 //	txn.go           staging a transaction in its oplog.go
+//	blob*.go         receiving, staging and sending blobs
 //	commit.go        vote, finish and abort
 //	commit_queue.go  the commit lock
 //	prepare.go       votes that do not hold the commit lock

@@ -28,3 +28,9 @@ func StallPublication(s *Server, address string) (resume func()) {
 
 // CloseUpload closes the file to which the only client is uploading a blob, so that the server's own close fails.
 func CloseUpload(s *Server) error { return s.connections()[0].upload.file.Seal() }
+
+// UploadBuffer is the size above which a blob gets a temporary file.
+const UploadBuffer = uploadBuffer
+
+// ChargedMemory returns what all clients have charged to Config.MemoryBytes.
+func ChargedMemory(s *Server) int64 { return s.memory.used.Load() }

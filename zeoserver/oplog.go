@@ -29,7 +29,7 @@ const (
 type op struct {
 	kind   opKind
 	noData bool   // opRestore: the record is a deletion
-	blob   uint32 // opBlob: index of the file in opLog.blobs, plus 1
+	blob   uint32 // opBlob: index in opLog.blobs, plus 1
 	oid    storage.OID
 	serial storage.TID
 	prev   storage.TID // opRestore: an earlier transaction with the same data; opUndo: the transaction
@@ -37,18 +37,17 @@ type op struct {
 }
 
 // opLog buffers the operations of a transaction until it votes. Once its memory is used up, further
-// operations spill to a temporary file, in order. Each blob has a file of its own. An opLog is not
-// safe for concurrent use.
+// operations spill to a temporary file, in order. A blob that is not in memory has a file of its own.
+// An opLog is not safe for concurrent use.
 type opLog struct {
 	memoryLeft   int64 // bytes until the log spills
 	budget       *memoryBudget
 	charged      int64 // bytes charged to budget
 	used         int64 // bytes in memory
 	temp         tempDirs
-	keepBlobs    bool            // another vote may need the blob files
-	ops          []op            // the operations in memory, which come first
-	blobs        []string        // paths of the blob files, which the log owns
-	blobSums     []*readers.Sums // for each of blobs; nil for a file that the client has written itself
+	keepBlobs    bool // another vote may need the blob files
+	ops          []op // the operations in memory, which come first
+	blobs        []blobContents
 	prestaged    prestagedBlobs
 	newestSerial storage.TID // of all operations
 
@@ -56,6 +55,13 @@ type opLog struct {
 	spool   *tempdir.Encrypted // reads and writes file
 	writer  *bufio.Writer
 	spilled int
+}
+
+// blobContents is a blob of an opLog.
+type blobContents struct {
+	path string        // of its file, which the log owns; empty if it is in memory
+	held []byte        // is never reused, because a backend that hangs may read it after the commit
+	sums *readers.Sums // nil for a file that the client has written itself
 }
 
 // opHeader is the size of a spilled operation without its data, and opCost is its approximate size
@@ -80,23 +86,29 @@ func (l *opLog) add(o op, data []byte) error {
 
 // reserve reports whether the budget allows n more bytes in memory.
 func (l *opLog) reserve(n int64) bool {
+	if more := l.used + n - unaccountedBytes - l.charged; more > 0 {
+		more = max(more, memoryStep)
+		if !l.budget.tryCharge(more) {
+			return false
+		}
+		l.charged += more
+	}
 	l.used += n
-	more := max(l.used-unaccountedBytes-l.charged, 0)
-	if more == 0 {
-		return true
-	}
-	more = max(more, memoryStep)
-	if !l.budget.tryCharge(more) {
-		return false
-	}
-	l.charged += more
 	return true
 }
 
-// addBlob is like add for a record with a blob. The log takes ownership of the file at path.
-func (l *opLog) addBlob(o op, data []byte, path string, sums *readers.Sums) error {
-	l.blobs = append(l.blobs, path)
-	l.blobSums = append(l.blobSums, sums)
+// tryHold accounts for a blob of n bytes in memory, and reports whether it fits.
+func (l *opLog) tryHold(n int64) bool {
+	if n > l.memoryLeft || !l.reserve(n) {
+		return false
+	}
+	l.memoryLeft -= n
+	return true
+}
+
+// addBlob is like add for a record with a blob. The log takes ownership of its file.
+func (l *opLog) addBlob(o op, data []byte, blob blobContents) error {
+	l.blobs = append(l.blobs, blob)
 	o.kind, o.blob = opBlob, uint32(len(l.blobs))
 	return l.add(o, data)
 }
@@ -187,8 +199,14 @@ func (l *opLog) dropOps() {
 // close removes the log's files and releases its memory. ctx only gets the progress.
 func (l *opLog) close(ctx context.Context) {
 	l.prestaged.release(ctx)
-	if len(l.blobs) > 0 {
-		_ = l.temp.disks.Remove(l.blobs...) // the storage may have moved them
+	var paths []string
+	for _, b := range l.blobs {
+		if b.path != "" {
+			paths = append(paths, b.path)
+		}
+	}
+	if len(paths) > 0 {
+		_ = l.temp.disks.Remove(paths...) // the storage may have moved them
 	}
 	if l.file != nil {
 		l.file.Discard()
@@ -277,11 +295,10 @@ func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) 
 			return errors.Join(storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, r), r.Close())
 		}
 	}
-	path := l.blobs[blob]
-	if sums := l.blobSums[blob]; sums != nil { // a move would give a damaged file new sums
-		bytes := readers.WithSums(guardedFileAt{l.temp.disks, path}, sums)
-		return storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, &readers.Retained{Bytes: bytes})
+	if b := l.blobs[blob]; b.sums != nil { // a move would give a damaged file new sums
+		return storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, &readers.Retained{Bytes: l.uploaded(b)})
 	}
+	path := l.blobs[blob].path
 	// A client may have replaced a shared file.
 	if _, err := tempdir.Call(l.temp.disks, path, func() (any, error) { return nil, checkRegularFile(path) }, nil); err != nil {
 		return err

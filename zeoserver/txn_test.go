@@ -32,7 +32,7 @@ func TestUnwritableTempDirFailsOnlyItsTransaction(t *testing.T) {
 	srv := serve(t, zeoserver.Config{TempDir: none, StageMemoryBytes: 1 << 10})
 	c := srv.connect(t)
 	c.tpcBegin(1)
-	c.storeBlob(1, 1, 0, "record", []byte("the blob"))
+	c.storeBlob(1, 1, 0, "record", spooledBlob("the blob"))
 	if got := c.refused(zeowire.ClassStorage, 1); !strings.Contains(got, none) {
 		t.Errorf("the error does not name the temporary directory: %s", got)
 	}

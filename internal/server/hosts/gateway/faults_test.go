@@ -67,10 +67,11 @@ func TestAStandbyForwardsNoUploadThatHasDecayed(t *testing.T) {
 	s := newSite(t, nil)
 	standby := s.hosts[1]
 	c := s.client(standby)
-	c.stageUpload(2, "good")
+	rest := strings.Repeat(" ", 1<<20) // a small blob has no file
+	c.stageUpload(2, "good"+rest)
 	s.check(c.sync())
 	uploads, _ := filepath.Glob(filepath.Join(standby.config.ZEO.TempDir, "zeoserver-blob-*"))
-	if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"), 0o600) != nil {
+	if len(uploads) != 1 || os.WriteFile(uploads[0], []byte("gXod"+rest), 0o600) != nil {
 		t.Fatalf("cannot damage the upload among %q", uploads)
 	}
 	if err := c.vote(); err == nil || !strings.Contains(err.Error(), "temporary file") {
