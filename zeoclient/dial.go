@@ -44,7 +44,7 @@ func (o *Options) connectAs(ctx context.Context, python2 bool, address string, r
 	if err != nil {
 		return nil, err
 	}
-	in := bufio.NewReaderSize(nc, 64<<10)
+	in := bufio.NewReaderSize(netio.Reader(nc), 64<<10)
 	frames, encoding, err := o.handshake(ctx, nc, in, python2)
 	if err != nil {
 		_ = nc.Close()
