@@ -17,7 +17,7 @@ const uploadBuffer = 256 << 10
 // storeBlobEnd names one, because package zeoclient sends a blob before its tpc_begin.
 type upload struct {
 	c      *conn
-	buffer []byte        // what the file lacks; nil if the memory budget has refused it
+	buffer []byte        // the bytes not yet written to the file; nil if memory is scarce
 	file   *tempdir.File // nil until it is needed, and after a failure
 	sums   readers.Sums  // of what has arrived
 	err    error         // the failure, which rejects the transaction that storeBlobEnd names
@@ -27,9 +27,14 @@ type upload struct {
 
 func (c *conn) newUpload(from *txn, more int) *upload {
 	u := &upload{c: c, txn: from, queued: more}
-	if c.srv.memory.tryCharge(uploadBuffer) {
-		u.buffer = c.srv.records.Get(uploadBuffer)[:0:uploadBuffer]
+	if !c.srv.memory.isHalfFree() || !c.srv.memory.tryCharge(uploadBuffer) { // a file serves too, unlike for loads
+		return u
 	}
+	buffer, ok := c.srv.uploadBuffers.Get()
+	if !ok {
+		buffer = new([uploadBuffer]byte)
+	}
+	u.buffer = buffer[:0]
 	return u
 }
 
@@ -84,7 +89,7 @@ func (u *upload) discard() {
 		return
 	}
 	if u.buffer != nil {
-		u.c.srv.records.Put(u.buffer)
+		u.c.srv.uploadBuffers.Put((*[uploadBuffer]byte)(u.buffer[:uploadBuffer]))
 		u.c.srv.memory.charge(-uploadBuffer)
 		u.buffer = nil
 	}

@@ -26,11 +26,11 @@ func TestOnlyBlobsThatDoNotFitIntoMemoryGetAFile(t *testing.T) {
 		sizes []int
 		files int
 	}{
-		"the scales of an image":         {sizes: []int{0, 1, 59_000, 59_001, buffer}},
-		"an image with its scales":       {sizes: []int{100, buffer + 1, 100, 5 * buffer, 100}, files: 2},
-		"above the transaction's limit":  {zeoserver.Config{StageMemoryBytes: 100_000}, []int{40_000, 40_000, 40_000, 100}, 1},
-		"above the limit of all clients": {zeoserver.Config{MemoryBytes: 2 * buffer}, []int{200_000, 200_000, 200_000}, 2},
-		"without memory for the buffer":  {zeoserver.Config{MemoryBytes: buffer - 1}, []int{0, 100, 200_000}, 2},
+		"the scales of an image":            {sizes: []int{0, 1, 59_000, 59_001, buffer}},
+		"an image with its scales":          {sizes: []int{100, buffer + 1, 100, 5 * buffer, 100}, files: 2},
+		"above the transaction's limit":     {zeoserver.Config{StageMemoryBytes: 100_000}, []int{40_000, 40_000, 40_000, 100}, 1},
+		"above half of all clients' memory": {zeoserver.Config{MemoryBytes: 4 * buffer}, []int{200_000, 200_000, 200_000, 200_000}, 2},
+		"without memory for the buffer":     {zeoserver.Config{MemoryBytes: buffer - 1}, []int{0, 100, 200_000}, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -41,6 +41,9 @@ const (
 // exhausted reports whether the budget is used up.
 func (m *memoryBudget) exhausted() bool { return m.used.Load() >= m.limit }
 
+// isHalfFree reports whether less than half of the budget is used.
+func (m *memoryBudget) isHalfFree() bool { return m.used.Load() < m.limit/2 }
+
 // charge charges n bytes regardless of the limit. A negative n releases memory.
 func (m *memoryBudget) charge(n int64) {
 	if n == 0 {

@@ -305,7 +305,7 @@ func TestBlobs(t *testing.T) {
 	c.storeBlob(2, 3, 0, "record", big)
 	c.must("tpc_abort", number(2))
 	c.queue("storeBlobStart")
-	c.queue("storeBlobChunk", data("x"))
+	c.queue("storeBlobChunk", zeowire.Bytes(spooledBlob("x")))
 	c.queue("storeBlobEnd", oid(1), tid(0), data("x"), number(9))
 	c.flush()
 	c.closed()

@@ -28,22 +28,23 @@ var errTooManyPacks = errors.New("too many packs in progress")
 type Server struct {
 	privateLink //lint:ignore U1000 the zeoraid server uses it through opening.Private
 
-	cfg         Config                                    // immutable
-	tempDirs    func(storage string) []string             // immutable
-	served      atomic.Pointer[map[string]*servedStorage] // see storages
-	methods     map[string]method                         // immutable
-	refusals    refusals
-	start       time.Time
-	memory      memoryBudget
-	records     pool.Records // see conn.recycle
-	blobBuffers pool.Of[[blobChunk]byte]
-	reports     atomic.Int64     // numbers the requests of askGateways
-	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead
-	expiredCtx  context.Context  // always done; for Fresh calls that must not block
-	ctx         context.Context  // canceled when the server begins to stop
-	cancel      context.CancelFunc
-	drainCtx    context.Context // canceled by Close, or when Shutdown runs out of time
-	cancelDrain context.CancelFunc
+	cfg           Config                                    // immutable
+	tempDirs      func(storage string) []string             // immutable
+	served        atomic.Pointer[map[string]*servedStorage] // see storages
+	methods       map[string]method                         // immutable
+	refusals      refusals
+	start         time.Time
+	memory        memoryBudget
+	records       pool.Records // see conn.recycle
+	uploadBuffers pool.Of[[uploadBuffer]byte]
+	blobBuffers   pool.Of[[blobChunk]byte]
+	reports       atomic.Int64     // numbers the requests of askGateways
+	streams       loadhint.Streams // one for each connection, in case the storage itself reads ahead
+	expiredCtx    context.Context  // always done; for Fresh calls that must not block
+	ctx           context.Context  // canceled when the server begins to stop
+	cancel        context.CancelFunc
+	drainCtx      context.Context // canceled by Close, or when Shutdown runs out of time
+	cancelDrain   context.CancelFunc
 
 	mu        sync.Mutex // guards the fields below
 	listeners map[net.Listener]bool

@@ -54,6 +54,7 @@ func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
 	cmd, out, log := start(t, "/usr/bin/env", append([]string{"TMPDIR=" + dir + "/none", program}, serveArgs(dir)...)...)
 	s := &server{log: log, exit: make(chan int, 1)}
 	s.await(t, out)
+	commitBlob(t, s.zeo, 2, strings.Repeat("large", 100_000))
 	wantOne(t, s.zeo, 1, commitOne(t, s.zeo, 1))
 	if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Errorf("%v\n%s", state, log)

@@ -210,7 +210,7 @@ func TestStartWaitsForAllDatabasesAtOnce(t *testing.T) {
 	}
 }
 
-// uploadUses commits a blob, and reports whether that has created a file in the blob directory below disk.
+// uploadUses commits a large blob, and reports whether that has created a file in the blob directory below disk.
 func uploadUses(t *testing.T, address, disk string) bool {
 	dir, earlier := disk+"/blobs/tmp", time.Unix(1, 0)
 	c := openMirrorClient(t, address, "1")
@@ -218,7 +218,7 @@ func uploadUses(t *testing.T, address, disk string) bool {
 	oids, err := c.NewOIDs(t.Context(), 1)
 	testutil.Must(t, err, os.Chtimes(dir, earlier, earlier))
 	_, err = storage.Update(t.Context(), c, storage.Meta{}, func(txn storage.Txn) error {
-		return storage.StoreBlob(t.Context(), txn, oids[0], 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader(strings.Repeat("x", 256<<10)))
+		return storage.StoreBlob(t.Context(), txn, oids[0], 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader(strings.Repeat("x", 1<<20)))
 	})
 	testutil.Must(t, err)
 	info, err := os.Stat(dir)

@@ -81,10 +81,15 @@ func startServer(t *testing.T, args ...string) (s *server, end func()) {
 // commitOne commits a transaction with a blob, and returns its tid.
 func commitOne(t *testing.T, address string, oid raidstorage.OID) raidstorage.TID {
 	t.Helper()
+	return commitBlob(t, address, oid, "content")
+}
+
+func commitBlob(t *testing.T, address string, oid raidstorage.OID, contents string) raidstorage.TID {
+	t.Helper()
 	c := client(t, address)
 	txn, err := c.Begin(t.Context(), raidstorage.Meta{})
 	if err == nil {
-		err = raidstorage.StoreBlob(t.Context(), txn, oid, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("content"))
+		err = raidstorage.StoreBlob(t.Context(), txn, oid, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader(contents))
 	}
 	if err == nil {
 		_, err = txn.Vote(t.Context())
