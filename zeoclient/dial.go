@@ -44,11 +44,15 @@ func (o *Options) connectAs(ctx context.Context, python2 bool, address string, r
 	if err != nil {
 		return nil, err
 	}
-	in := bufio.NewReaderSize(netio.Reader(nc), 64<<10)
+	in := bufio.NewReaderSize(nc, 64<<10)
 	frames, encoding, err := o.handshake(ctx, nc, in, python2)
 	if err != nil {
 		_ = nc.Close()
 		return nil, err
+	}
+	// Only gateways bypass the scheduler, because an application needs it to preempt its long computations.
+	if o.tap != nil && in.Buffered() == 0 { // Reset would discard buffered input
+		in.Reset(netio.Reader(nc))
 	}
 	raw := nc
 	if secure, ok := nc.(*tls.Conn); ok {
