@@ -118,6 +118,23 @@ func TestBlobsOfACommitAreSyncedTogether(t *testing.T) {
 	}
 }
 
+// Other commits wait for these fsyncs.
+func TestVoteOfAnImportSyncsManyDirectoriesAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blobs = 64
+		s, disk := openWithSlowSyncs(t)
+		txn, err := stageTaken(t.Context(), s, newBlobs(2, blobs))
+		if err != nil {
+			t.Fatal(err)
+		}
+		disk.want(t, "the vote", blobs, 2, func() error {
+			_, err := txn.Vote(t.Context())
+			return err
+		})
+		mustAbort(t, txn)
+	})
+}
+
 // Other commits would wait too.
 func TestVoteDoesNotWaitForTheDirectoriesOfAnotherUpload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/call/deadline"
 )
 
-// maxHelpers is the size of a set of helpers. It exceeds the blobs of an image with its scales, and
+// maxHelpers is the usual size of a set of helpers. It exceeds the blobs of an image with its scales, and
 // bounds the open files and the buffers.
 const maxHelpers = 16
 

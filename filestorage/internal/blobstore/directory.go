@@ -44,7 +44,7 @@ const (
 )
 
 // maxBackgroundSyncs bounds the open files that wait for the disk: separately for staged blobs and
-// for the directories of a round.
+// for the directories of a vote or a round.
 const maxBackgroundSyncs = 32
 
 // maxSyncedParents bounds directory.syncedParents. A forgotten directory costs one more fsync.
