@@ -28,3 +28,11 @@ func TestHeapMayDoubleOnlyIfItIsExpensiveToTrace(t *testing.T) {
 	testutil.Eventually(t, time.Minute, time.Millisecond, "the default headroom for pointers", func() bool { return growth() > 1.9 })
 	runtime.KeepAlive(cache)
 }
+
+func TestSmallHeapMayGrowByTheMinimum(t *testing.T) {
+	for live, want := range map[uint64]int{0: 400, 4 << 20: 400, 8 << 20: 200, 16 << 20: 100, 64 << 20: 100} {
+		if got := gcPercent(live, live); got != want {
+			t.Errorf("a heap of %d bytes may grow by %d%%, want %d%%", live, got, want)
+		}
+	}
+}
