@@ -14,12 +14,10 @@ import (
 const (
 	defaultGCPercent = 100
 	minGCPercent     = 25
-	maxGCPercent     = 400 // at which Go's smallest heap goal is minHeadroom
 	// headroomPerScanned is the growth that is allowed for each byte that the collector must scan. A heap
 	// of connections and cached records thus keeps the default.
 	headroomPerScanned = 4
-	// minHeadroom keeps a small server from collecting after every few uploads or replies.
-	minHeadroom = 16 << 20
+	minHeadroom        = 16 << 20
 )
 
 // PaceCollector adapts the garbage collector of the process to its heap until ctx is done. It does nothing
@@ -29,6 +27,9 @@ func PaceCollector(ctx context.Context) {
 		return
 	}
 	defer debug.SetGCPercent(defaultGCPercent)
+	// This memory is never touched, and gives a small heap its headroom. A higher percentage would still apply to
+	// a heap that has grown during a collection.
+	defer runtime.KeepAlive(make([]byte, minHeadroom))
 	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}}
 	for current := defaultGCPercent; awaitCollection(ctx); {
 		metrics.Read(heap)
@@ -41,9 +42,8 @@ func PaceCollector(ctx context.Context) {
 
 // gcPercent returns the setting for a heap of live bytes, of which scanned may hold pointers.
 func gcPercent(live, scanned uint64) int {
-	headroom := max(min(headroomPerScanned*scanned, live), minHeadroom)
-	percent := 100 * headroom / max(live, 1)
-	return int(min(max(percent, minGCPercent), maxGCPercent))
+	percent := 100 * max(headroomPerScanned*scanned, minHeadroom) / max(live, 1)
+	return int(min(max(percent, minGCPercent), defaultGCPercent))
 }
 
 // awaitCollection waits for the end of a garbage collection. It returns false if ctx is done first.

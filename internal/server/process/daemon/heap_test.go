@@ -30,9 +30,13 @@ func TestHeapMayDoubleOnlyIfItIsExpensiveToTrace(t *testing.T) {
 }
 
 func TestSmallHeapMayGrowByTheMinimum(t *testing.T) {
-	for live, want := range map[uint64]int{0: 400, 4 << 20: 400, 8 << 20: 200, 16 << 20: 100, 64 << 20: 100} {
-		if got := gcPercent(live, live); got != want {
-			t.Errorf("a heap of %d bytes may grow by %d%%, want %d%%", live, got, want)
-		}
-	}
+	t.Setenv("GOGC", "")
+	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
+	defer background.Go(t.Context(), PaceCollector)()
+	testutil.Eventually(t, time.Minute, time.Millisecond, "the minimum headroom", func() bool {
+		runtime.GC()
+		heap := []metrics.Sample{{Name: "/gc/heap/goal:bytes"}, {Name: "/gc/heap/live:bytes"}}
+		metrics.Read(heap)
+		return heap[0].Value.Uint64()-heap[1].Value.Uint64() > minHeadroom*9/10
+	})
 }
