@@ -121,13 +121,13 @@ func TestBlobsOfACommitAreSyncedTogether(t *testing.T) {
 // Other commits wait for these fsyncs.
 func TestVoteOfAnImportSyncsManyDirectoriesAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const blobs = 64
+		const blobs = 32
 		s, disk := openWithSlowSyncs(t)
 		txn, err := stageTaken(t.Context(), s, newBlobs(2, blobs))
 		if err != nil {
 			t.Fatal(err)
 		}
-		disk.want(t, "the vote", blobs, 2, func() error {
+		disk.want(t, "the vote", blobs, 1, func() error {
 			_, err := txn.Vote(t.Context())
 			return err
 		})

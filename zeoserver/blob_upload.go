@@ -27,7 +27,8 @@ type upload struct {
 
 func (c *conn) newUpload(from *txn, more int) *upload {
 	u := &upload{c: c, txn: from, queued: more}
-	if !c.srv.memory.isHalfFree() || !c.srv.memory.tryCharge(uploadBuffer) { // a file serves too, unlike for loads
+	// Uploads can use a file, so they leave half of the budget to loads.
+	if !c.srv.memory.isHalfFree() || !c.srv.memory.tryCharge(uploadBuffer) {
 		return u
 	}
 	buffer, ok := c.srv.uploadBuffers.Get()

@@ -30,6 +30,7 @@ func TestOnlyBlobsThatDoNotFitIntoMemoryGetAFile(t *testing.T) {
 		"an image with its scales":          {sizes: []int{100, buffer + 1, 100, 5 * buffer, 100}, files: 2},
 		"above the transaction's limit":     {zeoserver.Config{StageMemoryBytes: 100_000}, []int{40_000, 40_000, 40_000, 100}, 1},
 		"above half of all clients' memory": {zeoserver.Config{MemoryBytes: 4 * buffer}, []int{200_000, 200_000, 200_000, 200_000}, 2},
+		"with memory for only the buffer":   {zeoserver.Config{MemoryBytes: buffer}, []int{200_000}, 1},
 		"without memory for the buffer":     {zeoserver.Config{MemoryBytes: buffer - 1}, []int{0, 100, 200_000}, 2},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -108,7 +108,7 @@ func (d *directory) syncDeferred() error {
 		return q.err
 	}
 	var group errgroup.Group
-	group.SetLimit(maxBackgroundSyncs)
+	group.SetLimit(maxConcurrentSyncs)
 	for path := range paths {
 		if synced != nil {
 			if info, err := os.Stat(path); err == nil && osfile.SameDevice(synced, info) {

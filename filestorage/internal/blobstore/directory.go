@@ -43,9 +43,9 @@ const (
 	blobIDFile     = blobdir.IDFile
 )
 
-// maxBackgroundSyncs bounds the open files that wait for the disk: separately for staged blobs and
+// maxConcurrentSyncs bounds the open files that wait for the disk: separately for staged blobs and
 // for the directories of a vote or a round.
-const maxBackgroundSyncs = 32
+const maxConcurrentSyncs = 32
 
 // maxSyncedParents bounds directory.syncedParents. A forgotten directory costs one more fsync.
 const maxSyncedParents = 1 << 14
@@ -100,7 +100,7 @@ func openDirectory(path string, readOnly, sync bool) (*directory, error) {
 		}
 	}
 	d := &directory{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
-	d.syncSlots = make(chan struct{}, maxBackgroundSyncs)
+	d.syncSlots = make(chan struct{}, maxConcurrentSyncs)
 	d.bulk.after, d.bulk.allowed, d.bulk.syncFS = bulkAfter, osfile.CanSyncFS, osfile.SyncFS
 	d.wrongMarker = d.detectLayout() && marked
 	if d.id, err = d.readID(); osfile.IsBadSector(err) && !readOnly { // with a new id, a mirror compares the blobs (rule S12)
