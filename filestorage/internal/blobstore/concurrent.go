@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/call/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 )
 
 // maxHelpers is the usual size of a set of helpers. It exceeds the blobs of an image with its scales, and
@@ -15,7 +16,8 @@ const maxHelpers = 16
 // fsyncs in about the time of one.
 type helpers chan struct{}
 
-func newHelpers() helpers { return make(helpers, maxHelpers) }
+// newHelpers returns up to n helpers, each of which may have a file open.
+func newHelpers(n int) helpers { return make(helpers, fdlimit.Concurrency(n)) }
 
 // run calls step for the numbers below n, and reports each success as progress. A step for which no
 // helper is free runs in the caller's goroutine, so callers that share h never wait for each other.

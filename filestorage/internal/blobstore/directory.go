@@ -336,7 +336,7 @@ func (d *directory) makeOIDDirs(ctx context.Context, deferred bool, oids ...stor
 		return nil
 	}
 	parents := slices.Sorted(maps.Keys(unsynced))
-	return cmp.Or(newHelpers().run(context.WithoutCancel(ctx), len(parents), func(i int) error {
+	return cmp.Or(newHelpers(maxHelpers).run(context.WithoutCancel(ctx), len(parents), func(i int) error {
 		return ignoreMissing(d.syncParent(parents[i])) // a pack removes empty directories; see place
 	})...)
 }

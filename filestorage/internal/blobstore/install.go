@@ -72,7 +72,7 @@ func (s *Store) install(ctx context.Context, name Name, sum *sums, deferred bool
 // the write of the transaction (rule G9). The caller holds the commit lock.
 func (s *Store) SyncInstalled(ctx context.Context, names []Name) error {
 	var fatal atomic.Pointer[error] // a harmless failure of another fsync must not hide it
-	failures := make(helpers, maxConcurrentSyncs).run(ctx, len(names), func(i int) error {
+	failures := newHelpers(maxConcurrentSyncs).run(ctx, len(names), func(i int) error {
 		err := s.dir.syncDir(filepath.Dir(s.dir.file(names[i].OID, names[i].TID)))
 		if err == nil {
 			return nil

@@ -97,7 +97,7 @@ func Open(ctx context.Context, path string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{dir: d, opts: opts, disk: diskguard.New(path), turns: opts.Disks.Of(os.Stat(path)), orphans: newFilter(d)}
-	s.takers = newHelpers()
+	s.takers = newHelpers(maxHelpers)
 	s.FindSaved()
 	if d.id == "" && !opts.ReadOnly && storage.MustExist(ctx) {
 		// A mirror recognizes a replaced directory by its id (rule S12).

@@ -34,6 +34,16 @@ func Check(use Use) error {
 	return fmt.Errorf("the server is near its limit of %d open files (ulimit -n, LimitNOFILE)", limit)
 }
 
+// Concurrency returns how many of the wanted files a storage may open at a time only to gain speed. The backends of
+// a mirror do so together, so each gets an eighth of the reserve.
+func Concurrency(wanted int) int {
+	limit, ok := openFileLimit()
+	if !ok {
+		return wanted
+	}
+	return min(wanted, reserve(limit)/8)
+}
+
 // AdminConnections returns how many connections to the admin API fit into the reserve, next
 // to the files of clients and storages.
 func AdminConnections() int {
