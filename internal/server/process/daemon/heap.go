@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"math"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -29,7 +30,9 @@ func PaceCollector(ctx context.Context) {
 	defer debug.SetGCPercent(defaultGCPercent)
 	// This memory is never touched, and gives a small heap its headroom. A higher percentage would still apply to
 	// a heap that has grown during a collection.
-	defer runtime.KeepAlive(make([]byte, minHeadroom))
+	if debug.SetMemoryLimit(-1) == math.MaxInt64 { // it would count against GOMEMLIMIT
+		defer runtime.KeepAlive(make([]byte, minHeadroom))
+	}
 	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}}
 	for current := defaultGCPercent; awaitCollection(ctx); {
 		metrics.Read(heap)

@@ -40,3 +40,26 @@ func TestSmallHeapMayGrowByTheMinimum(t *testing.T) {
 		return heap[0].Value.Uint64()-heap[1].Value.Uint64() > minHeadroom*9/10
 	})
 }
+
+func TestHeadroomTakesNoPartOfAMemoryLimit(t *testing.T) {
+	t.Setenv("GOGC", "")
+	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 30))
+	index := make([]byte, 256<<20)
+	defer runtime.KeepAlive(index)
+	collect := func() (live, percent uint64) {
+		runtime.GC()
+		heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/gogc:percent"}}
+		metrics.Read(heap)
+		return heap[0].Value.Uint64(), heap[1].Value.Uint64()
+	}
+	before, _ := collect()
+	defer background.Go(t.Context(), PaceCollector)()
+	testutil.Eventually(t, time.Minute, time.Millisecond, "the pacing", func() bool {
+		_, percent := collect()
+		return percent < defaultGCPercent
+	})
+	if after, _ := collect(); after > before+minHeadroom/2 {
+		t.Errorf("the live heap has grown from %d to %d bytes", before, after)
+	}
+}
