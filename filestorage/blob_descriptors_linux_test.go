@@ -31,12 +31,12 @@ func leaveDescriptors(t *testing.T, limit uint64, free int) {
 	}
 }
 
-// With a limit of 256, a server's clients can leave 32 descriptors, which two backends share.
+// With a limit of 256, a server's clients can leave 32 descriptors, which the concurrent commits of all backends share.
 func TestImportCommitsNearALowLimitOfOpenFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leaveDescriptors(t, 256, 64)
 		s, _ := openWithSlowSyncs(t)
-		leaveDescriptors(t, 256, 16)
+		leaveDescriptors(t, 256, 6)
 		testutil.Must(t, commitTaken(t.Context(), s, newBlobs(2, 100)))
 	})
 }

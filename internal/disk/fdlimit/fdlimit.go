@@ -34,14 +34,14 @@ func Check(use Use) error {
 	return fmt.Errorf("the server is near its limit of %d open files (ulimit -n, LimitNOFILE)", limit)
 }
 
-// Concurrency returns how many of the wanted files a storage may open at a time only to gain speed. The backends of
-// a mirror do so together, so each gets an eighth of the reserve.
+// Concurrency limits the further files that a step opens to work concurrently. The result is a small part of the reserve,
+// because several steps of each backend can overlap. It is 32 from a limit of 4096, unless fewer are wanted.
 func Concurrency(wanted int) int {
 	limit, ok := openFileLimit()
 	if !ok {
 		return wanted
 	}
-	return min(wanted, reserve(limit)/8)
+	return min(wanted, reserve(limit)/32)
 }
 
 // AdminConnections returns how many connections to the admin API fit into the reserve, next
