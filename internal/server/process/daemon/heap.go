@@ -29,8 +29,8 @@ func PaceCollector(ctx context.Context) {
 	}
 	defer debug.SetGCPercent(defaultGCPercent)
 	// This memory is never touched, and gives a small heap its headroom. A higher percentage would still apply to
-	// a heap that has grown during a collection.
-	if debug.SetMemoryLimit(-1) == math.MaxInt64 { // it would count against GOMEMLIMIT
+	// a heap that has grown during a collection. The memory would count against GOMEMLIMIT, so a limit rules it out.
+	if debug.SetMemoryLimit(-1) == math.MaxInt64 {
 		defer runtime.KeepAlive(make([]byte, minHeadroom))
 	}
 	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}}
