@@ -19,6 +19,7 @@ import (
 type fake struct {
 	address  string
 	encoding zeowire.Encoding
+	packed   bool // all transactions have that status; set it before a client connects
 
 	mu       sync.Mutex
 	listener net.Listener
@@ -473,8 +474,12 @@ func (c *fakeConn) iterate(m zeowire.Message, args []zeowire.Value) {
 		c.reply(m, zeowire.None())
 	case it.isTxn:
 		it.tid = it.txns[0].tid
+		status := " "
+		if c.f.packed {
+			status = "p"
+		}
 		it.txns = it.txns[1:]
-		c.reply(m, zeowire.Tuple(zeowire.TID(it.tid), zeowire.Text(" "), zeowire.Bytes(nil), zeowire.Bytes(nil), zeowire.Dict()))
+		c.reply(m, zeowire.Tuple(zeowire.TID(it.tid), zeowire.Text(status), zeowire.Bytes(nil), zeowire.Bytes(nil), zeowire.Dict()))
 	default:
 		r := it.records[0]
 		it.records = it.records[1:]

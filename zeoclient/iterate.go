@@ -182,8 +182,8 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 	}
 }
 
-// errLogChanged means that a pack has come between the two iterators. The iteration then continues in
-// the packed log, up to maxRestarts times in a row.
+// errLogChanged means that the two iterators see different logs, as after a pack. The iteration then
+// continues with a new pair, up to maxRestarts times in a row.
 var errLogChanged = errors.New("the log changed during iteration")
 
 const (
@@ -327,13 +327,14 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 	return func(yield func(storage.Record, error) bool) {
 		it.probing = true
 		if p.base > 0 { // the first records have been dropped from the buffer
-			it.refetch(ctx, p.meta, yield)
+			it.refetch(ctx, p.meta, 0, yield)
 			return
 		}
 		for i := 0; ; i++ {
 			r, err := it.record(ctx, p, i)
-			if err == errLogChanged && i == 0 {
-				it.refetch(ctx, p.meta, yield)
+			// A further pack can remove records of a packed transaction without changing its status.
+			if err == errLogChanged && (i == 0 || p.meta.Status != storage.StatusPacked) {
+				it.refetch(ctx, p.meta, i, yield)
 				return
 			} else if err == errLogChanged {
 				err = loadhint.ErrPacked
@@ -349,8 +350,9 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 	}
 }
 
-// refetch yields the records of a transaction from a separate iteration. It fails if a pack has reached the transaction since.
-func (it *iteration) refetch(ctx context.Context, meta storage.Meta, yield func(storage.Record, error) bool) {
+// refetch yields the records of a transaction, except the first skip, from a separate iteration. It fails if a pack has
+// reached the transaction since.
+func (it *iteration) refetch(ctx context.Context, meta storage.Meta, skip int, yield func(storage.Record, error) bool) {
 	for txn, err := range it.s.Iterate(ctx, meta.TID, meta.TID) {
 		if err != nil {
 			yield(storage.Record{}, err)
@@ -360,11 +362,17 @@ func (it *iteration) refetch(ctx context.Context, meta storage.Meta, yield func(
 			break
 		}
 		for r, err := range txn.Records {
+			if skip > 0 && err == nil {
+				skip--
+				continue
+			}
 			if !yield(r, err) || err != nil {
-				break
+				return
 			}
 		}
-		return
+		if skip == 0 {
+			return
+		}
 	}
 	yield(storage.Record{}, loadhint.ErrPacked)
 }
@@ -412,7 +420,7 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 			err = it.await(ctx, p.start.call)
 		}
 		if err != nil {
-			return nil, err
+			return nil, it.noteLoss(err)
 		}
 	}
 }
@@ -437,13 +445,7 @@ func (it *iteration) pump(ctx context.Context) error {
 	}
 	for i, p := range it.window {
 		if err := it.harvest(p); err != nil {
-			// After a pack between the two iterators, the main one can reach its end while earlier records are unread.
-			e, ok := errors.AsType[*ServerError](err)
-			fileClosed := ok && e.Class == zeowire.ClassValueError
-			if it.lost = fileClosed && slices.ContainsFunc(it.window, (*pendingTxn).missed); it.lost {
-				return errLogChanged
-			}
-			return err
+			return it.noteLoss(err)
 		}
 		it.requestRecord(p, i == 0)
 	}
@@ -458,6 +460,17 @@ func (it *iteration) pump(ctx context.Context) error {
 		it.enqueue(it.scout.call, zeowire.Int(it.startScout.value))
 	}
 	return it.flush(ctx)
+}
+
+// noteLoss returns errLogChanged in place of err if the main iterator has ended before the scout, which closes the file
+// of the unread records. A pack can cause that, and so can a transaction that ends between their reads.
+func (it *iteration) noteLoss(err error) error {
+	e, ok := errors.AsType[*ServerError](err)
+	if !ok || e.Class != zeowire.ClassValueError || !slices.ContainsFunc(it.window, (*pendingTxn).missed) {
+		return err
+	}
+	it.lost = true
+	return errLogChanged
 }
 
 // harvestScout takes the tid that the scout has found, and advances the main iterator to it.
@@ -490,10 +503,12 @@ func (it *iteration) harvestScout() error {
 
 // harvest processes the replies that have arrived for p.
 func (it *iteration) harvest(p *pendingTxn) error {
+	// This reply follows the one that shows a miss, so it must be checked before that.
+	answered := p.start.ready()
 	if p.missed() { // first reports it, after the earlier transactions
 		return nil
 	}
-	if !p.started && p.start.ready() {
+	if !p.started && answered {
 		if p.start.call.err != nil {
 			return it.c.mapError(p.start.call.name, p.start.call.err)
 		}

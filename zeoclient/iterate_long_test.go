@@ -4,9 +4,11 @@ package zeoclient
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -93,4 +95,65 @@ func TestIterationThatStopsEarlyReleasesTheServersIterators(t *testing.T) {
 	if n := f.count(zeowire.Register); n != 1 {
 		t.Errorf("registered %d times", n)
 	}
+}
+
+// Python's iterators read through buffers, so the main one can take a transaction for unfinished that the scout has
+// found. It then ends, and closes the file of the records that are still unread.
+func TestIterationSurvivesAnEarlyEndOfTheMainIterator(t *testing.T) {
+	t.Parallel()
+	for _, records := range []int{1, 2, 3, 50} {
+		f := startFake(t)
+		logOf(f, 3, records, 10)
+		s := connectTo(t, f, nil)
+		endMainIteratorEarly(f)
+		if transactions, got := iterateAll(t, s); transactions != 3 || got != 3*records {
+			t.Errorf("%d transactions with %d records come, want 3 with %d", transactions, got, 3*records)
+		}
+	}
+}
+
+// A further pack could have shortened it unnoticed.
+func TestPackedTransactionIsNotResumedInAnotherIteration(t *testing.T) {
+	t.Parallel()
+	f := startFake(t)
+	logOf(f, 10, 100, 10) // so the file is closed in the middle of the first transaction
+	f.packed = true
+	s := connectTo(t, f, nil)
+	endMainIteratorEarly(f)
+	var last error
+	for txn, err := range s.Iterate(bounded(t), 0, storage.MaxTID) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, last = range txn.Records {
+		}
+		break
+	}
+	if !errors.Is(last, loadhint.ErrPacked) {
+		t.Errorf("the records end with %v, want %v", last, loadhint.ErrPacked)
+	}
+}
+
+// endMainIteratorEarly hides the last transaction from the main iterator of the next iteration.
+func endMainIteratorEarly(f *fake) {
+	starts := 0
+	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
+		switch args, _ := m.Args.Items(); m.Name {
+		case zeowire.IteratorStart:
+			if starts++; starts == 2 {
+				c.newIterator(m, &fakeIterator{txns: f.log[:len(f.log)-1], isTxn: true, over: new(bool)})
+				return true
+			}
+		case zeowire.IteratorRecordNext:
+			id, _ := args[0].Int()
+			if it := c.iterators[id]; it != nil && *it.over {
+				c.raise(m, zeowire.ValueError("seek of closed file"))
+				return true
+			}
+		}
+		return false
+	})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.hostile = true
 }
