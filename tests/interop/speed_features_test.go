@@ -100,7 +100,7 @@ func serverFeatures() []feature {
 	return []feature{
 		{"First start and verification", firstStart, peer{}, []sized{{tinyTransactions, 200000}, {blobRevisions, 1000}}},
 		{"Fill of an empty backend", firstFill, peer{}, []sized{{tinyTransactions, 200000}, {smallBlobs, 500}}},
-		{"Idle for 5 s", idleMirrors, peer{}, []sized{{manyMirrors, 50}}},
+		{"Idle for 6 s", idleMirrors, peer{}, []sized{{manyMirrors, 50}}},
 		{"`verify -blobs`", commands("zeoraid verify -admin $admin -blobs"), peer{},
 			[]sized{{tinyTransactions, 200000}, {smallBlobs, 500}}},
 		{"`rewind`", commands("zeoraid rewind -admin $admin -to $created -yes"), peer{},

@@ -337,7 +337,7 @@ func idleMirrors(r *trial) time.Duration {
 	r.serveMirrors(pairs...)
 	r.awaitIdle()
 	before := r.serverCPU()
-	<-time.After(5 * time.Second) // the period that is measured
+	<-time.After(6 * time.Second) // the period that is measured, which has whole rounds of checks
 	return r.serverCPU() - before
 }
 

@@ -3,11 +3,13 @@ package librarytests
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -53,6 +55,34 @@ func TestIdleMirrorsWakeTheProcessTogether(t *testing.T) {
 		}
 		if len(checksAt) == 0 {
 			t.Error("no backend was checked")
+		}
+	})
+}
+
+// distant is a backend in another process.
+type distant struct{ checked }
+
+func (distant) Server() string   { return "elsewhere" }
+func (distant) Heard() time.Time { return time.Now() }
+
+func TestLongerCheckIntervalSparesTheHeartbeatOfARemote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var localChecks, remoteChecks atomic.Int32
+		backend := func(name string, s storage.Storage) storage.Backend {
+			return storage.Backend{Name: name, Open: func(context.Context) (storage.Storage, error) { return s, nil }}
+		}
+		cfg := raidstorage.Config{Membership: new(raidstorage.MemoryRegister), Backends: []storage.Backend{
+			backend("local", checked{memstorage.New("local"), func() { localChecks.Add(1) }}),
+			backend("remote", distant{checked{memstorage.New("remote"), func() { remoteChecks.Add(1) }}}),
+		}}
+		opening.Args(&cfg).CheckInterval = func() time.Duration { return 10 * time.Second }
+		defer must(raidstorage.Open(t.Context(), cfg))(t).Close()
+		time.Sleep(11 * time.Second)
+		localChecks.Store(0)
+		remoteChecks.Store(0)
+		time.Sleep(time.Minute)
+		if local, remote := localChecks.Load(), remoteChecks.Load(); local != 6 || remote != 30 {
+			t.Errorf("in a minute, the local backend had %d checks and the remote one %d; want 6 and 30", local, remote)
 		}
 	})
 }

@@ -1,5 +1,7 @@
 package opening
 
+import "time"
+
 // Start is the [Hidden] part of a mirror's configuration, which only the zeoraid server sets.
 type Start struct {
 	// Decided means that Force comes from the stored decision of a restore, and not from the flag -force.
@@ -10,6 +12,8 @@ type Start struct {
 	Origins map[string]Origin
 	// TempDirs, unless it is nil, replaces the field of the mirror's configuration. It is called for each temporary file.
 	TempDirs func() []string
+	// CheckInterval, unless it is nil, returns the time between the health checks of the local backends.
+	CheckInterval func() time.Duration
 }
 
 // Origin is where the data of a restore has come from. The zero value means foreign files, or an unknown source.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/server/config"
@@ -30,8 +31,8 @@ import (
 )
 
 const (
-	// checkInterval is the longest pause between rounds, and recheckInterval the pause after one with findings.
-	checkInterval, recheckInterval = 2 * time.Second, time.Second
+	// recheckInterval is the pause after a round with findings.
+	recheckInterval = time.Second
 	// checkTimeout outlasts the timeouts of single checks, which can name the disk that hangs.
 	checkTimeout = 20 * time.Second
 	// These limits keep a host's heartbeat small.
@@ -66,10 +67,12 @@ func CheckTask() fileproc.Task {
 	}
 }
 
-// runChecks keeps d.checked current until ctx is done. describe adds what depends on the server's role.
-func (d *daemon) runChecks(ctx context.Context, describe func(*readiness.Server)) {
+// runChecks keeps d.checked current until ctx is done. current returns the configuration in effect, and describe adds
+// what depends on the server's role.
+func (d *daemon) runChecks(ctx context.Context, current func() *config.Config, describe func(*readiness.Server)) {
 	local, file := CheckTask(), d.checkedFile()
-	d.repeatChecks(ctx, func() func() (string, error) {
+	interval := func() time.Duration { return limits.CheckInterval(len(current().Storages)) }
+	d.repeatChecks(ctx, interval, func() func() (string, error) {
 		q := checkRequest{file, readiness.Server{ChangedUser: d.changedUser, AdminFlag: d.AdminFlag, Loaded: maps.Clone(d.loaded)}}
 		describe(&q.Server)
 		input, _ := json.Marshal(q) // it has only plain values
@@ -91,7 +94,7 @@ func (d *daemon) checkedFile() string {
 
 // repeatChecks runs the rounds that prepare returns. A round that hangs is abandoned, and no other starts
 // until it has ended.
-func (d *daemon) repeatChecks(ctx context.Context, prepare func() (round func() (string, error))) {
+func (d *daemon) repeatChecks(ctx context.Context, interval func() time.Duration, prepare func() (round func() (string, error))) {
 	defer d.checked.Store(nil)
 	guard := diskguard.New("")
 	var previous []readiness.Finding
@@ -114,7 +117,7 @@ func (d *daemon) repeatChecks(ctx context.Context, prepare func() (round func() 
 			}
 		}
 		d.checked.Store(&result)
-		pause = backoff.UntilTick(checkInterval)
+		pause = backoff.UntilTick(interval())
 		if len(previous) > 0 {
 			pause = recheckInterval
 		}
@@ -156,7 +159,7 @@ func (d *daemon) checkResult() (result readiness.Result) {
 	return result
 }
 
-// describeStandalone implements the argument of [daemon.runChecks].
+// describeStandalone implements the last argument of [daemon.runChecks].
 func (s *standalone) describeStandalone(v *readiness.Server) {
 	v.Records, v.Places = make(map[string]string), dataPlaces(s.current.Load())
 	for name, dir := range s.openStateDirs() {
@@ -190,7 +193,7 @@ func (h *host) noteClusterSecrets() {
 // runHostChecks is [daemon.runChecks] for the host of a cluster, in any role.
 func (h *host) runHostChecks(ctx context.Context) {
 	dir := h.Started.HostStateDir()
-	h.runChecks(ctx, func(v *readiness.Server) {
+	h.runChecks(ctx, h.cfg.Load, func(v *readiness.Server) {
 		exported := h.exported()
 		v.Host, v.Names, v.ZEOHosts = h.name, h.addresses.Table(), h.zeoHosts()
 		if password := h.etcdPassword(); password != "" {

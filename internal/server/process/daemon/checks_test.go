@@ -11,7 +11,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
+	"github.com/zeoraid/raidstorage/internal/server/config"
 	"github.com/zeoraid/raidstorage/internal/server/hosts/cluster"
+	"github.com/zeoraid/raidstorage/internal/server/setup/readiness"
 )
 
 func TestCheckThatHangsIsAFindingAndDelaysNothing(t *testing.T) {
@@ -24,7 +27,7 @@ func TestCheckThatHangsIsAFindingAndDelaysNothing(t *testing.T) {
 			return <-outputs, nil
 		}
 		stop := background.Go(t.Context(), func(ctx context.Context) {
-			d.repeatChecks(ctx, func() func() (string, error) { return round })
+			d.repeatChecks(ctx, func() time.Duration { return limits.MinCheckInterval }, func() func() (string, error) { return round })
 		})
 		defer stop() // while a round hangs
 		want := func(kinds string) {
@@ -51,7 +54,30 @@ func TestCheckThatHangsIsAFindingAndDelaysNothing(t *testing.T) {
 		outputs <- "{}"
 		outputs <- "{}"
 		want("")
-		time.Sleep(2 * checkInterval)
+		time.Sleep(2 * limits.MinCheckInterval)
+	})
+}
+
+func TestChecksFollowTheNumberOfStorages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &daemon{Options: Options{Started: new(config.Config)}, logger: slog.New(slog.DiscardHandler)}
+		var current atomic.Pointer[config.Config]
+		var rounds atomic.Int32
+		current.Store(d.Started)
+		defer background.Go(t.Context(), func(ctx context.Context) {
+			d.runChecks(ctx, current.Load, func(*readiness.Server) { rounds.Add(1) })
+		})()
+		for storages, want := range map[int]int32{1: 30, 50: 10} {
+			current.Store(&config.Config{Storages: make([]config.Storage, storages)}) // as a reload does
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			rounds.Store(0)
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			if got := rounds.Load(); got != want {
+				t.Errorf("%d storages: %d rounds in a minute, want %d", storages, got, want)
+			}
+		}
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/inspect/points"
 	"github.com/zeoraid/raidstorage/internal/server/process/running"
@@ -104,7 +105,7 @@ func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.
 			note(halt)
 			interval := decisionInterval
 			if halt == nil && noted == nil {
-				interval = checkInterval // the loss of a backend is an event, but a contradiction is not
+				interval = limits.MinCheckInterval // the loss of a backend is an event, but a contradiction is not
 			}
 			select {
 			case _, isOpen := <-events:

@@ -257,7 +257,7 @@ func (s *standalone) watchMirrors(ctx context.Context) {
 	s.stopWatching = background.Go(ctx, func(ctx context.Context) {
 		var group sync.WaitGroup
 		defer group.Wait()
-		group.Go(func() { s.runChecks(ctx, s.describeStandalone) })
+		group.Go(func() { s.runChecks(ctx, s.current.Load, s.describeStandalone) })
 		group.Go(func() { s.systemd.feedWatchdog(ctx, s.checkLocks) })
 		poll(ctx, decisionInterval, func() {
 			s.checks.update(s.checkResult().Findings)

@@ -131,7 +131,7 @@ func (s *ordinarySite) stop() { s.must(s.opened.Close(), s.log.Close()) }
 
 // alarms runs the checks, and returns what would make "zeoraid status" exit with another status than 0.
 func (s *ordinarySite) alarms() (text string) {
-	defer background.Go(s.t.Context(), func(ctx context.Context) { s.runChecks(ctx, s.describeStandalone) })()
+	defer background.Go(s.t.Context(), func(ctx context.Context) { s.runChecks(ctx, s.current.Load, s.describeStandalone) })()
 	time.Sleep(recheckInterval)
 	synctest.Wait()
 	s.checks.update(s.checkResult().Findings)

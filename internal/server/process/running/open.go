@@ -136,7 +136,8 @@ func (o *Opened) startJobs(name string, k *config.Mirror, host string, logger *s
 	o.closers = append(o.closers, resource{m, name})
 	if o.term == nil { // a cluster's membership store is etcd
 		copier := config.Migrating(k, name).StartCopier(mirror, logger.With("storage", name))
-		o.closers = append(o.closers, resource{watchStateDir(mirror, k.StateDir, limits.DiskTimeout, copier.Offer), name}, resource{copier, name})
+		watch := watchStateDir(mirror, k.StateDir, o.checkInterval, limits.DiskTimeout, copier.Offer)
+		o.closers = append(o.closers, resource{watch, name}, resource{copier, name})
 	}
 	o.startBackups(name, host)
 	return o.startScheduler(name, k, logger)

@@ -9,9 +9,11 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/server/config"
@@ -38,6 +40,10 @@ func (o *Opened) publish() {
 }
 
 func (o *Opened) current() *published { return cmp.Or(o.published.Load(), &published{}) }
+
+func (o *Opened) checkInterval() time.Duration {
+	return limits.CheckInterval(len(o.current().storages))
+}
 
 // openAll opens all storages of c in a new Opened, and returns it. On error, none is left open.
 func (o *Opened) openAll(ctx context.Context, c *config.Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
@@ -144,7 +150,7 @@ func (o *Opened) mirrorOpener(
 	}
 	backupSet.Attach(&cfg)
 	siblings.Configure(&cfg, o.siblingsOf(v))
-	start.TempDirs = o.spools[v.Name].dirs
+	start.TempDirs, start.CheckInterval = o.spools[v.Name].dirs, o.checkInterval
 	if o.term == nil {
 		return standaloneOpener(k, v.Name, cfg, start), nil
 	}

@@ -17,12 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 )
 
-const (
-	// The kinds of the warnings that the disk of the state directory hangs, and that the directory cannot be recreated.
-	warningStateDirHung, warningStateDirLost = "state-dir-hung", "state-dir-lost"
-
-	stateDirPoll = 2 * time.Second
-)
+// The kinds of the warnings that the disk of the state directory hangs, and that the directory cannot be recreated.
+const warningStateDirHung, warningStateDirLost = "state-dir-hung", "state-dir-lost"
 
 // stateDirWatch keeps these warnings up to date. An idle mirror does not use the directory, and a
 // commit reports it only after a longer timeout. Each probe also lets the mirror recreate it (rule F5).
@@ -36,10 +32,10 @@ type stateDirWatch struct {
 
 // watchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
 // Each probe reads the note of the referrers, and passes it to offer if it exists.
-func watchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration, offer func(json.RawMessage)) io.Closer {
+func watchStateDir(m *raidstorage.Mirror, dir string, interval func() time.Duration, timeout time.Duration, offer func(json.RawMessage)) io.Closer {
 	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
 	w.stop = background.Go(context.Background(), func(ctx context.Context) {
-		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(stateDirPoll)) {
+		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(interval())) {
 			referrers, err := w.probe(ctx, timeout)
 			if err == nil && referrers != nil {
 				offer(referrers)
