@@ -290,7 +290,7 @@ func (s *session) watchSums() {
 			backoff.Sleep(s.m.ctx, s.m.cfg.RetryMax) // each attempt holds up the commits
 		}
 		select {
-		case <-time.After(s.untilNextCheck()):
+		case <-time.After(backoff.UntilTick(healthCheckInterval)):
 		case <-s.replica.Quit():
 			return
 		case <-s.m.ctx.Done():

@@ -103,6 +103,7 @@ type Mirror struct {
 	removals removals.List // recent restores and packs
 
 	view           atomic.Pointer[view] // the current read view
+	begun          atomic.Uint64        // number of transactions begun since Open
 	committed      atomic.Int64         // number of transactions made visible since Open
 	readCounter    atomic.Uint64        // for round-robin reads
 	committedBytes atomic.Int64         // bytes committed while there were asynchronous backends

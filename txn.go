@@ -93,6 +93,7 @@ func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 		meta.Status = StatusNormal
 	}
 	meta.Deferred = false // an acknowledged commit must be durable
+	m.begun.Add(1)
 	t := &mirrorTxn{m: m, meta: meta, explicit: meta.TID != 0}
 	t.log.cfg, t.log.limit = &m.cfg, m.cfg.SpoolBytes
 	t.log.users.Store(1)

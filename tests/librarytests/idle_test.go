@@ -65,7 +65,7 @@ type distant struct{ checked }
 func (distant) Server() string   { return "elsewhere" }
 func (distant) Heard() time.Time { return time.Now() }
 
-func TestLongerCheckIntervalSparesTheHeartbeatOfARemote(t *testing.T) {
+func TestIdleTurnsSpareTheHeartbeatOfARemote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var localChecks, remoteChecks atomic.Int32
 		backend := func(name string, s storage.Storage) storage.Backend {
@@ -75,7 +75,7 @@ func TestLongerCheckIntervalSparesTheHeartbeatOfARemote(t *testing.T) {
 			backend("local", checked{memstorage.New("local"), func() { localChecks.Add(1) }}),
 			backend("remote", distant{checked{memstorage.New("remote"), func() { remoteChecks.Add(1) }}}),
 		}}
-		opening.Args(&cfg).CheckInterval = func() time.Duration { return 10 * time.Second }
+		opening.Args(&cfg).IdleTurns = func() int { return 5 }
 		defer must(raidstorage.Open(t.Context(), cfg))(t).Close()
 		time.Sleep(11 * time.Second)
 		localChecks.Store(0)

@@ -1,7 +1,5 @@
 package opening
 
-import "time"
-
 // Start is the [Hidden] part of a mirror's configuration, which only the zeoraid server sets.
 type Start struct {
 	// Decided means that Force comes from the stored decision of a restore, and not from the flag -force.
@@ -12,8 +10,8 @@ type Start struct {
 	Origins map[string]Origin
 	// TempDirs, unless it is nil, replaces the field of the mirror's configuration. It is called for each temporary file.
 	TempDirs func() []string
-	// CheckInterval, unless it is nil, returns the time between the health checks of the local backends.
-	CheckInterval func() time.Duration
+	// IdleTurns, unless it is nil, returns the current limits.IdleTurns for the health checks of local backends.
+	IdleTurns func() int
 }
 
 // Origin is where the data of a restore has come from. The zero value means foreign files, or an unknown source.

@@ -17,23 +17,12 @@ const (
 	Silence = 5 * time.Second
 	// DiskTimeout is how long a start or a failover waits for a directory operation.
 	DiskTimeout = 5 * time.Second
-	// MinCheckInterval is the time between the routine checks of a backend. See also [CheckInterval].
-	MinCheckInterval = 2 * time.Second
 	// OIDGap is how many oids a mirror skips at each start, above the highest one stored. Clients prefetch oids and keep
 	// them across a reconnection, and the server that had the database before, such as runzeo, has left no record of them.
 	OIDGap = 1 << 18
 	// EmptyFileBytes is the size of a data file without transactions.
 	EmptyFileBytes = 4
 )
-
-// CheckInterval returns the time between the routine checks of the disks and files of a server with that many
-// storages. The checks of up to a hundred then cost no more than those of twenty. Commits and loads find faults
-// without them.
-func CheckInterval(storages int) time.Duration {
-	const perStep, maxSteps = 20, 5
-	steps := 1 + (storages-1)/perStep
-	return time.Duration(min(steps, maxSteps)) * MinCheckInterval
-}
 
 // DefaultWriteQuorum returns the write quorum for a number of full backends: a majority, or 1 of two.
 func DefaultWriteQuorum(full int) int {

@@ -71,7 +71,9 @@ func CheckTask() fileproc.Task {
 // what depends on the server's role.
 func (d *daemon) runChecks(ctx context.Context, current func() *config.Config, describe func(*readiness.Server)) {
 	local, file := CheckTask(), d.checkedFile()
-	interval := func() time.Duration { return limits.CheckInterval(len(current().Storages)) }
+	interval := func() time.Duration {
+		return limits.CheckTurn * time.Duration(limits.IdleTurns(len(current().Storages)))
+	}
 	d.repeatChecks(ctx, interval, func() func() (string, error) {
 		q := checkRequest{file, readiness.Server{ChangedUser: d.changedUser, AdminFlag: d.AdminFlag, Loaded: maps.Clone(d.loaded)}}
 		describe(&q.Server)

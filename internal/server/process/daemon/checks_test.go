@@ -27,7 +27,7 @@ func TestCheckThatHangsIsAFindingAndDelaysNothing(t *testing.T) {
 			return <-outputs, nil
 		}
 		stop := background.Go(t.Context(), func(ctx context.Context) {
-			d.repeatChecks(ctx, func() time.Duration { return limits.MinCheckInterval }, func() func() (string, error) { return round })
+			d.repeatChecks(ctx, func() time.Duration { return limits.CheckTurn }, func() func() (string, error) { return round })
 		})
 		defer stop() // while a round hangs
 		want := func(kinds string) {
@@ -54,7 +54,7 @@ func TestCheckThatHangsIsAFindingAndDelaysNothing(t *testing.T) {
 		outputs <- "{}"
 		outputs <- "{}"
 		want("")
-		time.Sleep(2 * limits.MinCheckInterval)
+		time.Sleep(2 * limits.CheckTurn)
 	})
 }
 

@@ -105,7 +105,7 @@ func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.
 			note(halt)
 			interval := decisionInterval
 			if halt == nil && noted == nil {
-				interval = limits.MinCheckInterval // the loss of a backend is an event, but a contradiction is not
+				interval = limits.CheckTurn // the loss of a backend is an event, but a contradiction is not
 			}
 			select {
 			case _, isOpen := <-events:

@@ -136,7 +136,7 @@ func (o *Opened) startJobs(name string, k *config.Mirror, host string, logger *s
 	o.closers = append(o.closers, resource{m, name})
 	if o.term == nil { // a cluster's membership store is etcd
 		copier := config.Migrating(k, name).StartCopier(mirror, logger.With("storage", name))
-		watch := watchStateDir(mirror, k.StateDir, o.checkInterval, limits.DiskTimeout, copier.Offer)
+		watch := watchStateDir(mirror, k.StateDir, o.idleTurns, limits.DiskTimeout, copier.Offer)
 		o.closers = append(o.closers, resource{watch, name}, resource{copier, name})
 	}
 	o.startBackups(name, host)

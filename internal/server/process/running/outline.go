@@ -10,3 +10,6 @@ import (
 func Outline(m *raidstorage.Mirror) raidstorage.Status {
 	return health.Of(m).(interface{ Outline() raidstorage.Status }).Outline()
 }
+
+// begun returns the number of transactions that have begun on m, including those that have failed.
+func begun(m *raidstorage.Mirror) uint64 { return health.Of(m).(interface{ Begun() uint64 }).Begun() }

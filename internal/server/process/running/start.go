@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
@@ -41,9 +40,7 @@ func (o *Opened) publish() {
 
 func (o *Opened) current() *published { return cmp.Or(o.published.Load(), &published{}) }
 
-func (o *Opened) checkInterval() time.Duration {
-	return limits.CheckInterval(len(o.current().storages))
-}
+func (o *Opened) idleTurns() int { return limits.IdleTurns(len(o.current().storages)) }
 
 // openAll opens all storages of c in a new Opened, and returns it. On error, none is left open.
 func (o *Opened) openAll(ctx context.Context, c *config.Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
@@ -150,7 +147,7 @@ func (o *Opened) mirrorOpener(
 	}
 	backupSet.Attach(&cfg)
 	siblings.Configure(&cfg, o.siblingsOf(v))
-	start.TempDirs, start.CheckInterval = o.spools[v.Name].dirs, o.checkInterval
+	start.TempDirs, start.IdleTurns = o.spools[v.Name].dirs, o.idleTurns
 	if o.term == nil {
 		return standaloneOpener(k, v.Name, cfg, start), nil
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/state/statedir"
@@ -32,12 +33,17 @@ type stateDirWatch struct {
 
 // watchStateDir warns on m while dir is lost, or its disk does not respond within timeout, until the result is closed.
 // Each probe reads the note of the referrers, and passes it to offer if it exists.
-func watchStateDir(m *raidstorage.Mirror, dir string, interval func() time.Duration, timeout time.Duration, offer func(json.RawMessage)) io.Closer {
+func watchStateDir(m *raidstorage.Mirror, dir string, idleTurns func() int, timeout time.Duration, offer func(json.RawMessage)) io.Closer {
 	w := &stateDirWatch{m: m, dir: dir, guard: diskguard.New(dir)}
 	w.stop = background.Go(context.Background(), func(ctx context.Context) {
-		for ; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(interval())) {
+		var idling limits.Idling
+		for passed := false; ctx.Err() == nil; _ = backoff.Sleep(ctx, backoff.UntilTick(limits.CheckTurn)) {
+			if passed && idling.Skips(begun(m), idleTurns()) {
+				continue
+			}
 			referrers, err := w.probe(ctx, timeout)
-			if err == nil && referrers != nil {
+			passed = err == nil
+			if passed && referrers != nil {
 				offer(referrers)
 			}
 			if ctx.Err() == nil {
