@@ -27,7 +27,7 @@ func (o *Opened) OpenApart(
 		return nil, err
 	}
 	apart, added := newOpened(o.term, exporters), o.lacking(c)
-	apart.siblings = o.siblings
+	apart.siblings, apart.idleTurns = o.siblings, o.idleTurns
 	for _, v := range added {
 		apart.spools[v.Name] = new(spool)
 	}

@@ -2,6 +2,7 @@ package running_test
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -9,6 +10,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/server/config"
+	"github.com/zeoraid/raidstorage/internal/server/process/running"
 	"github.com/zeoraid/raidstorage/internal/state/statekinds"
 	"github.com/zeoraid/raidstorage/internal/testkit/configtest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -21,17 +25,25 @@ type idleMirror struct {
 	dataFile, stateDir string
 }
 
-// openIdleMirror returns just after a check of the mirror's disks.
-func openIdleMirror(t *testing.T, storages int) idleMirror {
-	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n" + configtest.MirrorSection("main", "", "")
-	for i := range storages - 1 {
+// loadStorages returns a configuration with storages in memory, and the further sections.
+func loadStorages(t *testing.T, inMemory int, sections string) *config.Config {
+	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n" + sections
+	for i := range inMemory {
 		text += fmt.Sprintf("<mappingstorage other%d>\n</mappingstorage>\n", i)
 	}
-	c := configtest.Load(t, text, nil)
-	m := idleMirror{configtest.Open(t, c).Mirrors["main"], t, filepath.Join(filepath.Dir(c.Path), "main.fs"), configtest.MirrorOf(c).StateDir}
+	return configtest.Load(t, text, nil)
+}
+
+// awaitIdle returns the mirror "main" of c, just after a check of its disks.
+func awaitIdle(t *testing.T, opened *running.Opened, c *config.Config) idleMirror {
 	time.Sleep(time.Minute)
 	synctest.Wait()
-	return m
+	return idleMirror{opened.Mirrors["main"], t, filepath.Join(filepath.Dir(c.Path), "main.fs"), configtest.MirrorOf(c).StateDir}
+}
+
+func openIdleMirror(t *testing.T, storages int) idleMirror {
+	c := loadStorages(t, storages-1, configtest.MirrorSection("main", "", ""))
+	return awaitIdle(t, configtest.Open(t, c), c)
 }
 
 // loseFiles renames the data file, and puts a record into the state directory that the mirror must not overwrite.
@@ -72,6 +84,23 @@ func TestIdleMirrorIsCheckedLessOftenAmongManyStorages(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAddedMirrorCountsTheStoragesOfItsServer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		logger := slog.New(slog.DiscardHandler)
+		first := configtest.MirrorSection("first", "", "")
+		opened := configtest.Open(t, loadStorages(t, 19, first))
+		c := loadStorages(t, 19, configtest.MirrorSection("main", "", "")+first)
+		apart, err := opened.OpenApart(t.Context(), c, nil, logger, opening.Start{})
+		testutil.Must(t, err)
+		testutil.Must(t, opened.Join(t.Context(), apart, c, logger))
+		m := awaitIdle(t, opened, c)
+		defer m.loseFiles()()
+		m.wantFaultsAfter(2*time.Second, false)
+		m.wantFaultsAfter(2*time.Second, true)
+	})
 }
 
 func TestMirrorInUseOrWithAFaultIsCheckedInEveryTurn(t *testing.T) {

@@ -60,6 +60,7 @@ type Opened struct {
 	published atomic.Pointer[published]
 	siblings  *siblings.Set
 	disks     turns.Disks     // of all storages
+	idleTurns func() int      // limits.IdleTurns for all storages
 	tracker   *points.Tracker // nil unless there are several mirrors
 	// These fields are set only by OpenTerm.
 	backends termBackends
@@ -68,7 +69,7 @@ type Opened struct {
 
 // newOpened returns an Opened without storages. Both arguments are nil on a standalone server.
 func newOpened(term Term, exporters map[string]*remote.Exporter) *Opened {
-	return &Opened{
+	o := &Opened{
 		Storages:   make(map[string]storage.Storage),
 		Mirrors:    make(map[string]*raidstorage.Mirror),
 		Monitors:   make(map[string]*monitor.Monitor),
@@ -78,6 +79,8 @@ func newOpened(term Term, exporters map[string]*remote.Exporter) *Opened {
 		backends:   termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
 		term:       term,
 	}
+	o.idleTurns = func() int { return limits.IdleTurns(len(o.current().storages)) }
+	return o
 }
 
 // Open opens all storages concurrently. On error, none is left open. ctx limits only the opening. logger receives state

@@ -12,7 +12,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/call/limits"
 	"github.com/zeoraid/raidstorage/internal/inspect/siblings"
 	"github.com/zeoraid/raidstorage/internal/replica/openargs"
 	"github.com/zeoraid/raidstorage/internal/server/config"
@@ -39,8 +38,6 @@ func (o *Opened) publish() {
 }
 
 func (o *Opened) current() *published { return cmp.Or(o.published.Load(), &published{}) }
-
-func (o *Opened) idleTurns() int { return limits.IdleTurns(len(o.current().storages)) }
 
 // openAll opens all storages of c in a new Opened, and returns it. On error, none is left open.
 func (o *Opened) openAll(ctx context.Context, c *config.Config, logger *slog.Logger, start opening.Start) (*Opened, error) {
