@@ -18,8 +18,8 @@ type Idling struct {
 	turns    int
 }
 
-// Skips is called in each turn, and reports whether the check may be omitted. It may if the counter activity
-// has not changed, and fewer than idleTurns turns have passed since the last check.
+// Skips is called in each turn, and reports whether the check may be omitted. That is so if activity, a counter,
+// has not changed and fewer than idleTurns turns have passed since the last check.
 func (i *Idling) Skips(activity uint64, idleTurns int) bool {
 	i.turns++
 	if activity == i.activity && i.turns < idleTurns {

@@ -60,7 +60,7 @@ type Opened struct {
 	published atomic.Pointer[published]
 	siblings  *siblings.Set
 	disks     turns.Disks     // of all storages
-	idleTurns func() int      // limits.IdleTurns for all storages
+	idleTurns func() int      // counts the server's storages, also in the result of OpenApart
 	tracker   *points.Tracker // nil unless there are several mirrors
 	// These fields are set only by OpenTerm.
 	backends termBackends
